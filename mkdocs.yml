@@ -99,6 +99,7 @@ nav:
       - Build applications:
           - howto/http-api.md
           - howto/choose-guarantees.md
+          - howto/tiered-storage.md
           - howto/order-by-key.md
           - howto/dead-letters.md
           - howto/schedule-messages.md
@@ -156,6 +157,7 @@ nav:
           - reference/declared-streams.md
           - reference/configuration-files.md
           - reference/metadata-keys.md
+          - reference/tiers.md
       - Monitoring:
           - reference/metrics.md
           - reference/monitoring-endpoints.md

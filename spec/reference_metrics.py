@@ -22,6 +22,7 @@ SECTIONS = {
         r"stream_(quorum|replica|move)|raft_|backup_"
         r"|jetstream_(node_up|meta_|elections|groups_|recoveries|disk_|wal_|fsync_|index_|storage_failing)"
     ),
+    "tiers": r"tier_",
     "streams": r"stream_",
     "consumers": r"consumer_",
     "JetStream": r"jetstream_",

@@ -612,6 +612,66 @@ tests:
               runbook: "docs/runbook.md#issuerunreachable"
   - interval: 1m
     input_series:
+      - {series: 'natsfleet_problem{kind="TierDown", instance="n1:8222", reason="cold"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetTierDown, eval_time: 19m}
+      - alertname: NatsfleetTierDown
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: "n1:8222", reason: "cold"}
+            exp_annotations:
+              summary: "n1:8222 cannot use the tier cold."
+              runbook: "docs/runbook.md#tierdown"
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_problem{kind="TierThrottled", instance="n1:8222", reason="cold"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetTierThrottled, eval_time: 19m}
+      - alertname: NatsfleetTierThrottled
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222", reason: "cold"}
+            exp_annotations:
+              summary: "The tier cold throttles the requests of n1:8222."
+              runbook: "docs/runbook.md#tierthrottled"
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_problem{kind="TierSlow", instance="n1:8222", reason="cold"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetTierSlow, eval_time: 19m}
+      - alertname: NatsfleetTierSlow
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: "n1:8222", reason: "cold"}
+            exp_annotations:
+              summary: "The tier cold is slow to answer n1:8222."
+              runbook: "docs/runbook.md#tierslow"
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_problem{kind="TierObjectUnreadable", account="APP", stream="S"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetTierObjectUnreadable, eval_time: 19m}
+      - alertname: NatsfleetTierObjectUnreadable
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: critical, account: "APP", stream: "S"}
+            exp_annotations:
+              summary: "Stream APP > S has a missing or damaged object in its tier."
+              runbook: "docs/runbook.md#tierobjectunreadable"
+  - interval: 1m
+    input_series:
+      - {series: 'natsfleet_problem{kind="TierUploadsBehind", account="APP", stream="S"}', values: _x20 1x40}
+    alert_rule_test:
+      - {alertname: NatsfleetTierUploadsBehind, eval_time: 19m}
+      - alertname: NatsfleetTierUploadsBehind
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {severity: warning, account: "APP", stream: "S"}
+            exp_annotations:
+              summary: "Stream APP > S is behind with its uploads."
+              runbook: "docs/runbook.md#tieruploadsbehind"
+  - interval: 1m
+    input_series:
       - {series: 'natsfleet_problem{kind="GatewayDown", instance="n1:8222", reason="west"}', values: _x20 1x40}
     alert_rule_test:
       - {alertname: NatsfleetGatewayDown, eval_time: 19m}

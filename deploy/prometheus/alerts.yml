@@ -411,6 +411,41 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot get the keys of the issuer {{ $labels.reason }}."
           runbook: docs/runbook.md#issuerunreachable
+      - alert: NatsfleetTierDown
+        expr: max by (instance, reason) (natsfleet_problem{kind="TierDown"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the tier {{ $labels.reason }}."
+          runbook: docs/runbook.md#tierdown
+      - alert: NatsfleetTierThrottled
+        expr: max by (instance, reason) (natsfleet_problem{kind="TierThrottled"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The tier {{ $labels.reason }} throttles the requests of {{ $labels.instance }}."
+          runbook: docs/runbook.md#tierthrottled
+      - alert: NatsfleetTierSlow
+        expr: max by (instance, reason) (natsfleet_problem{kind="TierSlow"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The tier {{ $labels.reason }} is slow to answer {{ $labels.instance }}."
+          runbook: docs/runbook.md#tierslow
+      - alert: NatsfleetTierObjectUnreadable
+        expr: max by (account, stream) (natsfleet_problem{kind="TierObjectUnreadable"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} has a missing or damaged object in its tier."
+          runbook: docs/runbook.md#tierobjectunreadable
+      - alert: NatsfleetTierUploadsBehind
+        expr: max by (account, stream) (natsfleet_problem{kind="TierUploadsBehind"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} is behind with its uploads."
+          runbook: docs/runbook.md#tieruploadsbehind
       - alert: NatsfleetGatewayDown
         expr: max by (instance, reason) (natsfleet_problem{kind="GatewayDown"}) > 0
         for: 1m

@@ -63,12 +63,14 @@ from natsfleet.shared.process.ticks import wait_for_tick
 from natsfleet.shared.process.usage_reports import report_usage
 from natsfleet.shared.role_link.dialer import LinkDialer
 from natsfleet.shared.role_link.info import is_link
+from natsfleet.shared.system.reports import TierReport
 from natsfleet.shared.system.server_info import server_info
 from natsfleet.shared.telemetry.boundary import report_internal_error
 from natsfleet.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP, ROLE_USAGE
 
 if TYPE_CHECKING:
     from natsfleet.jetstream_node.declarations.applier import DeclarationApplier
+    from natsfleet.jetstream_node.tiers.service import TierService
     from natsfleet.jetstream_node.transport.raft_connections import RaftConnections
     from natsfleet.shared.config.jwt.account_changes import AccountChanges
     from natsfleet.shared.system.reports import UnappliedDeclaration
@@ -128,8 +130,18 @@ class JetStreamService:
         self._raft_connections = raft = _build_raft_connections(plan, resources, standalone=core.settings.standalone)
         info = server_info(options, plan.identity)
         self._monitoring = build_monitoring(
-            core, api, router, info, self._loading, raft.report if raft else list, self._list_unapplied
+            core,
+            api,
+            router,
+            info,
+            self._loading,
+            raft.report if raft else list,
+            self._list_unapplied,
+            self._report_tiers,
         )
+        self._tiers: TierService | None = None
+        self._has_tiers = trio.Event()
+        self._configure_tiers(options)
         self._declarations: DeclarationApplier | None = None
         self._has_declarations = trio.Event()
         self._configure_declarations(options)
@@ -157,6 +169,7 @@ class JetStreamService:
                 self._start_loading_accounts(nursery)
                 await self._node.start(nursery)
                 self._start_memory_watch(nursery)
+                nursery.start_soon(self._run_tiers, name="tiers")
                 await nursery.start(self._monitoring.run)
                 nursery.start_soon(self._router.run, self._on_connected, name="router")
                 nursery.start_soon(self._start_up, nursery)
@@ -313,6 +326,27 @@ class JetStreamService:
     def _list_unapplied(self) -> list[UnappliedDeclaration]:
         return self._declarations.list_unapplied() if self._declarations is not None else []
 
+    # Tiers.
+
+    def _configure_tiers(self, options: Options) -> None:
+        self._core.settings.storage_tiers = {tier.name for tier in options.fleet.tiers}
+        self._core.settings.tier_object_bytes = options.fleet.tier_object_bytes
+        if self._tiers is None and options.fleet.tiers:
+            from natsfleet.jetstream_node.tiers.service import create_service  # Lazy import: few nodes have any.
+
+            self._tiers = create_service(self._core)
+            self._has_tiers.set()
+        if self._tiers is not None:
+            self._tiers.configure(options.fleet)
+
+    async def _run_tiers(self) -> None:
+        await self._has_tiers.wait()
+        assert self._tiers is not None
+        await self._tiers.run()
+
+    def _report_tiers(self) -> TierReport:
+        return self._tiers.report() if self._tiers is not None else TierReport()
+
     # Supervisor commands.
 
     async def _handle_command(self, channel: ControlChannel, nursery: trio.Nursery, command: SupervisorCommand) -> None:
@@ -379,6 +413,7 @@ class JetStreamService:
         self._monitoring.reload(server_info(options, self._plan.identity))
         self._node.reload(options.jetstream)
         self._subscriptions.configure(options, standalone=self._core.settings.standalone)
+        self._configure_tiers(options)
         self._configure_declarations(options)
 
     def _change_accounts(self, options: Options, changes: AccountChanges) -> None:

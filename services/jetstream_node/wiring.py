@@ -79,7 +79,7 @@ from natsfleet.jetstream_node.transport.requester import Requester
 from natsfleet.jetstream_node.transport.router_link import RouterLink
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.process.role_plan import Identity
-from natsfleet.shared.system.reports import RaftConnection, UnappliedDeclaration
+from natsfleet.shared.system.reports import RaftConnection, TierReport, UnappliedDeclaration
 from natsfleet.shared.system.server_info import ServerInfo
 from natsfleet.shared.telemetry.release import STORE_FORMAT_MAX
 
@@ -134,12 +134,19 @@ class Api(Struct, frozen=True, kw_only=True):
 def build_core(resources: NodeResources, options: Options, identity: Identity, accounts: dict[int, Account]) -> Core:
     """Construct the replication layer. No task is started."""
     worker, file, log = resources.worker, resources.node_file, resources.log
+
+    def find_store_format() -> int:
+        if meta.machine.has_held_streams:
+            return meta.machine.store_format
+        return min(node.store_format_max for node in nodes.online_nodes())
+
     settings = NodeSettings(
         options,
         name=identity.server_name or identity.server_id,
         directory=resources.directory,
         memory_bytes=resources.memory_bytes,
         file_bytes=resources.file_bytes,
+        find_store_format=find_store_format,
     )
     domain, system = settings.domain, next((account for account in accounts.values() if account.is_system), None)
     publisher = Publisher(
@@ -369,7 +376,7 @@ def build_api(core: Core) -> Api:
         ),
         BackupHandlers(store, assigner, purger, core.rpc, backups, capacity, settings, core.meta, log),
         PlanHandler(selector, core.rpc, core.registry, core.meta.machine, core.nodes, settings),
-        ImportHandler(store, core.lifecycle, max_payload=lambda: settings.max_payload),
+        ImportHandler(store, core.lifecycle, settings),
         ExportHandler(store, max_payload=lambda: settings.max_payload),
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
         OfflineConsumerHandlers(core.meta, core.rpc, settings),
@@ -417,6 +424,7 @@ def build_monitoring(
     loading: AccountLoading,
     list_connections: Callable[[], list[RaftConnection]],
     list_unapplied: Callable[[], list[UnappliedDeclaration]],
+    report_tiers: Callable[[], TierReport],
 ) -> SystemEndpoints:
     """Construct the monitoring and maintenance endpoints."""
     accounts, machine, leaders = core.registry.accounts, core.meta.machine, core.leaders
@@ -448,6 +456,7 @@ def build_monitoring(
             core.info_builder.context,
             list_connections,
             list_unapplied,
+            report_tiers,
         ),
         StreamLister(core.store, core.registry, core.nodes, leaders, core.info_builder),
         Maintenance(machine, core.nodes, leaders, core.reconciler, core.transfers, core.rpc, api.remover),

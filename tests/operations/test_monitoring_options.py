@@ -63,7 +63,8 @@ UNRELATED_FLEET_OPTIONS = {
     *("routers", "pending_bytes_max", "index_cache_bytes", "engine_threads", "stream_workers", "long_step", "data_dir"),
     *("client_token", "auto_finalize", "stream_sync_intervals", "local_reads", "reload_certificates", "restrict_reads"),
     *("backup_grant", "log_format", "role_link", "account_server", "streams", "buckets", "edge", "template_file"),
-    *("issuers", "stamp_publishers", "http_api"),
+    *("issuers", "stamp_publishers", "http_api", "tiers", "tier_object_bytes", "tier_upload_delay"),
+    *("tier_delete_delay",),
 }
 
 

@@ -17,10 +17,10 @@ import trio
 
 from natsfleet.shared.backup.archive import END, read_entry
 from natsfleet.shared.backup.reader import StreamBounds, open_backup
+from natsfleet.shared.object_storage.directory import DirectoryStorage
 from natsfleet.tools.backup import app as backup_app
 from natsfleet.tools.backup.manifest import StreamBackup
 from natsfleet.tools.backup.repository import Repository
-from natsfleet.tools.backup.storage import DirectoryStorage
 from tests.faults.history.checker import HOLDING_LIMIT_S
 from tests.faults.history.clients import CONNECTION_ERRORS, Client, Recorder
 from tests.faults.history.records import NEVER, DeleteStream, Publish, Read, Stream

@@ -52,6 +52,7 @@ PYTHON_EXCEPTIONS: Final = (
     # Neither role uses these in a simulation.
     "services/shared/client/",
     "services/shared/linux/usage.py",
+    "services/shared/object_storage/s3.py",
     "services/shared/operations/",
     "services/shared/profiling/",
     "services/shared/telemetry/",

@@ -142,10 +142,10 @@ class PeerSelector:
 
     def check_growth(self, stream: Stream, config: StreamConfig, *, peers: Sequence[int] = ()) -> None:
         """Raise ApiError if `config` raises the stream's `max_bytes` above what `peers`, or its own, can reserve."""
-        if self._standalone or config.max_bytes <= max(stream.config.max_bytes, 0):
+        if self._standalone or config.reserved_bytes <= max(stream.config.reserved_bytes, 0):
             return
         for node_id in self._machine.nodes.keys() & (peers or stream.assignment.peers):
-            if config.max_bytes > available_bytes(self._build_candidate(node_id, stream), config):
+            if config.reserved_bytes > available_bytes(self._build_candidate(node_id, stream), config):
                 in_memory = config.storage == "memory"
                 raise ApiError(ErrorCode.INSUFFICIENT_MEMORY if in_memory else ErrorCode.INSUFFICIENT_STORAGE)
 

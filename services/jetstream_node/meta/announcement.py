@@ -9,6 +9,7 @@ from msgspec import Meta, Struct, field
 
 from natsfleet.jetstream_node.meta.entries import Voter
 from natsfleet.shared.wire.go_json.encoding import to_json
+from natsfleet.shared.wire.go_json.fields import OmitDefault
 from natsfleet.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 from natsfleet.shared.wire.json_text import encode_json
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -76,6 +77,10 @@ class Announcement(Struct, frozen=True, kw_only=True):
     """A digest of the streams that the node's configuration declares. Empty if there are none."""
     template: str | None = None
     """The same for the hub's side of the edge template. None until the node has read it, and from release 1.2.0."""
+    store_id: OmitDefault[_Uint63] = 0
+    """Tells the node's store from a copy of its files. Only a node with tiers has one."""
+    tier_places: OmitDefault[dict[str, _Uint63]] = {}
+    """The number that the node has read in each of its tiers. Nodes with the same number share that storage."""
 
     @property
     def home(self) -> str:

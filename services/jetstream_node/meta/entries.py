@@ -129,6 +129,29 @@ class ForgetOrphans(Struct, frozen=True, tag="forget_orphans"):
     ids: tuple[str, ...]
 
 
+class TierNode(Struct, frozen=True):
+    """A process that may write to the tiers, and the ID of the store that it runs on."""
+
+    node_id: int
+    incarnation: int
+    store_id: int
+
+
+class TierOwner(Struct, frozen=True, kw_only=True):
+    """The ID under which this cluster keeps objects in its tiers, or 0. Each generation has a random `token`."""
+
+    id: int = 0
+    generation: int = 0
+    token: int = 0
+    nodes: tuple[TierNode, ...] = ()
+
+
+class SetTierOwner(Struct, frozen=True, tag="tier_owner"):
+    """Replace the owner of the previous generation, and no other. Needs format 13."""
+
+    owner: Inline[TierOwner]
+
+
 class BeginPurge(Struct, frozen=True, tag="purge"):
     """Note that all streams which the account has now are to be deleted. Needs format 11."""
 
@@ -175,6 +198,7 @@ MetaEntry: TypeAlias = (
     | RecordConsumers
     | DeleteConsumer
     | ForgetOrphans
+    | SetTierOwner
     | BeginPurge
     | CompletePurge
     | PutNode

@@ -24,9 +24,9 @@ def record_stream(load: NodeLoad, config: StreamConfig, sign: int) -> None:
     load.streams += sign
     load.ha_assets += sign * (config.num_replicas > 1)
     if config.storage == "memory":
-        load.memory_bytes += sign * max(config.max_bytes, 0)
+        load.memory_bytes += sign * max(config.reserved_bytes, 0)
     else:
-        load.file_bytes += sign * max(config.max_bytes, 0)
+        load.file_bytes += sign * max(config.reserved_bytes, 0)
 
 
 class NodeLoads:
@@ -159,7 +159,7 @@ def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placemen
             return reasons.add_tag("tags not matched", name)
         if tag != name and name.lower() in tags:
             return reasons.add_tag("tags excluded", name)
-    if candidate.is_too_small or max(config.max_bytes, 0) > available_bytes(candidate, config):
+    if candidate.is_too_small or max(config.reserved_bytes, 0) > available_bytes(candidate, config):
         return reasons.add("insufficient storage")
     if candidate.is_low_on_memory:
         return reasons.add("server is low on memory")

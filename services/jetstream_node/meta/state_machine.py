@@ -163,6 +163,7 @@ class _Snapshot(Struct, frozen=True, kw_only=True):
     purges: OmitDefault[dict[str, int]] = {}
     cutoffs: OmitDefault[tuple[tuple[int, int], ...]] = ()
     orphans: OmitDefault[tuple[Orphan, ...]] = ()
+    tier_owner: OmitDefault[entries.TierOwner] = entries.TierOwner()
 
 
 class MetaStateMachine:
@@ -192,6 +193,7 @@ class MetaStateMachine:
         """The accounts that are being purged, each with the group ID below which its streams are to be deleted."""
         self.orphans: dict[str, Orphan] = {}
         """By ID, oldest first."""
+        self.tier_owner = entries.TierOwner()
         self._cutoffs: dict[int, int] = {}
         """The `cutoff_ns` of the latest deletions by group, oldest first."""
         self._skipped: list[int] = []
@@ -227,6 +229,9 @@ class MetaStateMachine:
             case entries.ForgetOrphans(ids):
                 for orphan_id in ids:
                     self.orphans.pop(orphan_id, None)
+            case entries.SetTierOwner(owner):
+                if owner.generation == self.tier_owner.generation + 1:
+                    self.tier_owner = owner
             case entries.BeginPurge(account):
                 self.purges[account] = self.next_group
             case entries.CompletePurge(account, below):
@@ -387,6 +392,7 @@ class MetaStateMachine:
             purges=self.purges,
             cutoffs=tuple(self._cutoffs.items()),
             orphans=tuple(self.orphans.values()),
+            tier_owner=self.tier_owner,
         )
         head, _, tail = json.dumps(to_json(snapshot)).partition("[]")  # `streams` is the first list
         streams = ", ".join([self._encoded[assignment.group] for assignment in self.assignments.values()])
@@ -411,6 +417,7 @@ class MetaStateMachine:
         self.backups, self.purges = dict(snapshot.backups), dict(snapshot.purges)
         self._cutoffs = dict(snapshot.cutoffs)
         self.orphans = {orphan.id: orphan for orphan in snapshot.orphans}
+        self.tier_owner = snapshot.tier_owner
         self.epoch, self._skipped = snapshot.epoch, snapshot.skipped
         return snapshot.version
 

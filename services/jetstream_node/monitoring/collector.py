@@ -32,6 +32,7 @@ from natsfleet.shared.engine.operations import (
     GroupStatuses,
     LocalUsage,
     RaftStatus,
+    TierStatuses,
 )
 from natsfleet.shared.process.batches import for_each_batch
 from natsfleet.shared.system.jetstream_status import (
@@ -120,6 +121,7 @@ class StatsCollector:
     async def stats(self, options: JszOptions, *, now: str) -> jsz.StreamStats:
         """Collect the state of the local streams, with details if `options` asks for streams."""
         counts = await self._store.operate(Counters())
+        tiered = await self._store.operate(TierStatuses())
         by_account = defaultdict[int, jsz.AccountReplicas](jsz.AccountReplicas)
         described: dict[int, Stream] = {}
         owners: dict[int, jsz.AccountReplicas] = {}
@@ -130,7 +132,8 @@ class StatsCollector:
                 if (count := counts.get(group := stream.group)) is None:
                     continue
                 is_led = self._leaders.is_leader(group)
-                by_account[account.number].add(stream, count, is_led=is_led)
+                local_bytes = tiered[group].local_bytes if group in tiered else count.bytes
+                by_account[account.number].add(stream, count, local_bytes=local_bytes, is_led=is_led)
                 if (
                     options.streams
                     and options.account in ("", account.name)

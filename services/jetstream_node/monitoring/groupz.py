@@ -34,6 +34,7 @@ from natsfleet.shared.system.reports import (
     ReadCounters,
     Replica,
     StreamName,
+    TierReport,
     UnappliedDeclaration,
     UnsentMessages,
 )
@@ -64,7 +65,9 @@ class GroupReporter:
         context: ClusterContext | None,
         list_connections: Callable[[], list[RaftConnection]],
         list_unapplied: Callable[[], list[UnappliedDeclaration]],
+        report_tiers: Callable[[], TierReport],
     ) -> None:
+        self._report_tiers = report_tiers
         self._list_unapplied = list_unapplied
         self._list_connections = list_connections
         self._context = context
@@ -146,6 +149,7 @@ class GroupReporter:
             waits=self._inspector.list_waits(),
             backups=self._inspector.list_backups(self._machine),
             encryption=self._encryption,
+            tiers=self._report_tiers(),
             process=msgspec.convert(own_usage(), Process | None, from_attributes=True),
             consumers=consumers,
         )

@@ -43,9 +43,9 @@ class ReplicaTotals(Struct, kw_only=True):
         """Add what follows from a stream's assignment, which is everything but the stored bytes."""
         config = stream.config
         if config.storage == "memory":
-            self.reserved_memory += max(config.max_bytes, 0)
+            self.reserved_memory += max(config.reserved_bytes, 0)
         else:
-            self.reserved_storage += max(config.max_bytes, 0)
+            self.reserved_storage += max(config.reserved_bytes, 0)
         self.replicated += len(stream.assignment.hosts) > 1
 
 
@@ -59,12 +59,12 @@ class AccountReplicas(ReplicaTotals, kw_only=True):
     led_consumers: int = 0
     details: list[Raw] = []
 
-    def add(self, stream: Stream, counts: StreamCounts, *, is_led: bool) -> None:
+    def add(self, stream: Stream, counts: StreamCounts, *, local_bytes: int, is_led: bool) -> None:
         self.add_assignment(stream)
         if stream.config.storage == "memory":
-            self.memory += counts.bytes
+            self.memory += local_bytes
         else:
-            self.storage += counts.bytes
+            self.storage += local_bytes
         self.streams += 1
         self.consumers += counts.consumer_count
         self.messages += counts.messages

@@ -34,6 +34,7 @@ from natsfleet.shared.engine.operations import (
     Status,
     StreamSizes,
     StreamStates,
+    TierStatuses,
 )
 from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
@@ -85,6 +86,12 @@ class RpcHandlers:
         problems = await self._store.operate(Inspect())
         voting = {group for group, status in statuses.items() if status.is_voter}
         return frozenset(group for group in voting if problems.get(group) not in _PROBLEMS_OF_CONTENT)
+
+    async def describe_tiers(self, groups: Sequence[int], *, node_id: int) -> messages.TierReplicas:
+        views = await self._store.operate(TierStatuses())
+        found = [group for group in groups if group in views]
+        sizes = {group: views[group].object_bytes for group in found}
+        return messages.TierReplicas(node_id, sizes, {group: views[group].recalled for group in found})
 
     async def is_erased(self, erasure: messages.Erasure, *, is_host: bool) -> bool:
         """Return whether neither this node's replica, if it is a host, nor its WAL has the deleted messages."""
@@ -165,8 +172,8 @@ class RpcHandlers:
             case messages.LoadMessages():
                 return await load_batch(self._store, stream, data)
             case messages.GetUsage():
-                state = (await self._store.query(group, queries.InfoRequest())).state
-                return _describe_usage(*registered, state.bytes)
+                view = await self._store.query(group, queries.InfoRequest())
+                return _describe_usage(*registered, view.tier.local_bytes if view.tier else view.state.bytes)
             case messages.GetConsumers(StreamConsumerLimits() as limits):
                 return messages.ConsumerConfigs(_check_limits(stream, self._consumer_index(stream), limits))
             case messages.GetConsumers():

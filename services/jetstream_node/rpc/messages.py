@@ -51,6 +51,14 @@ class LedTotals(Struct, frozen=True):
     tiers: list[TierUsage] = []
 
 
+class TierReplicas(Struct, frozen=True):
+    """Two fields of the `TierView` of a node's replicas, by group."""
+
+    node_id: int
+    object_bytes: dict[int, int]
+    recalled: dict[int, int]
+
+
 class DiskSpace(Struct, frozen=True):
     """The free space of a node's store."""
 
@@ -219,7 +227,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. That field comes with
     a call for no groups, and so do `wants_disk`, which asks for the `DiskSpace`, `intact_among`, which asks for the
     `IntactReplicas`, `erasure`, which `hosts` answer with whether they have finished it, `quarantine_of`, which asks for
-    a `QuarantinedFile` of that group, and `restore`.
+    a `QuarantinedFile` of that group, `tiers_of`, which asks for the `TierReplicas`, and `restore`.
 
     With `accepts_busy`, a leader says each second that it is still working.
     """
@@ -233,6 +241,7 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     intact_among: list[int] | None = None
     erasure: Erasure | None = None
     quarantine_of: int | None = None
+    tiers_of: list[int] | None = None
     restore: RestoreNotice | None = None
     accepts_busy: bool = False
     meta_index: int = field(name="at")

@@ -30,6 +30,7 @@ from natsfleet.jetstream_node.rpc.messages import (
     QuarantinedFile,
     Rpc,
     RpcRequest,
+    TierReplicas,
     decode_responses,
     decode_results,
 )
@@ -214,6 +215,12 @@ class PeerRpc:
         responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), intact_among=groups))
         reports = [await self._server.find_intact(groups), *decode_results(responses, IntactReplicas)]
         return {report.node_id: report.groups for report in reports}
+
+    async def fetch_tier_replicas(self, groups: list[int]) -> dict[int, TierReplicas]:
+        """Fetch by node what its replicas of these groups have in tiers. The result omits the nodes that do not tell."""
+        responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), tiers_of=groups))
+        reports = [await self._server.describe_tiers(groups), *decode_results(responses, TierReplicas)]
+        return {report.node_id: report for report in reports}
 
     async def announce_restore(self, notice: RestoreNotice) -> None:
         """Tell the reachable peers whom to answer if this node does not finish a restore."""

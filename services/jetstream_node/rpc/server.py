@@ -21,6 +21,7 @@ from natsfleet.jetstream_node.rpc.messages import (
     Rpc,
     RpcRequest,
     RpcResponse,
+    TierReplicas,
     decode_peer_call,
 )
 from natsfleet.jetstream_node.schema.errors import ApiError, as_api_error
@@ -143,6 +144,8 @@ class RpcServer:
             return self._succeed(await self.wait_erased(request.erasure))
         if request.quarantine_of is not None:
             return self._succeed(self.find_quarantined(request.quarantine_of))
+        if request.tiers_of is not None:
+            return self._succeed(await self.describe_tiers(request.tiers_of))
         if request.restore is not None:
             self._nursery.start_soon(self._follow_restore, request.restore)
         if request.groups is not None:
@@ -159,6 +162,9 @@ class RpcServer:
 
     async def find_intact(self, groups: Sequence[int]) -> IntactReplicas:
         return IntactReplicas(self._leaders.local_id, await self._handlers.find_intact(groups))
+
+    async def describe_tiers(self, groups: Sequence[int]) -> TierReplicas:
+        return await self._handlers.describe_tiers(groups, node_id=self._leaders.local_id)
 
     async def wait_erased(self, erasure: Erasure) -> bool:
         """Return whether no file of this node has the deleted messages, after a short wait for that."""

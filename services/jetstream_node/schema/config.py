@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from natsfleet.shared.telemetry.release import COMPATIBLE_RELEASE
 from natsfleet.shared.wire.go_json.encoding import encode_struct
 from natsfleet.shared.wire.go_json.fields import Always, Choice, Duration, GoType, Int32, Int64, Time, Uint64, Verbatim
+from natsfleet.shared.wire.jetstream_values import TIER_KEY
 
 DeliverPolicy: TypeAlias = Literal["all", "last", "new", "by_start_sequence", "by_start_time", "last_per_subject"]
 PriorityPolicy: TypeAlias = Literal["", "overflow", "pinned_client", "prioritized"]
@@ -125,6 +126,16 @@ class StreamConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     persist_mode: Literal["", "default", "async"] = ""
     allow_batched: bool = False
     metadata: dict[str, str] = {}
+
+    @property
+    def storage_tier(self) -> str:
+        """The name of the tier for its older messages, or an empty string."""
+        return self.metadata.get(TIER_KEY, "")
+
+    @property
+    def reserved_bytes(self) -> int:
+        """What it reserves on each replica, if positive. The `max_bytes` of a tiered stream says nothing about that."""
+        return -1 if self.storage_tier else self.max_bytes
 
 
 class ConsumerConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):

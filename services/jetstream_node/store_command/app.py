@@ -130,9 +130,9 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace, report:
         if arguments.command == "export" and store.is_being_rebuilt():
             print("  not exported: this mirror was being rebuilt, and does not have its origin's bucket")
         elif arguments.command == "export":
-            _export(store, replica, arguments.target)
+            _export(store, replica, arguments.target, is_local_only=arguments.local_only)
         elif arguments.command == "verify":
-            print(f"  read {sum(map(len, _read(store)))} bytes")
+            _verify(store, is_local_only=arguments.local_only)
         problems += _report(label, store.take_findings())
     print(f"{counted(len(replicas), 'stream')}, {counted(len(problems), 'problem')}")
 
@@ -147,12 +147,18 @@ def _report(label: str, findings: list[str]) -> list[str]:
     return [f"{label}: {finding}" for finding in findings]
 
 
-def _read(store: StoreReader) -> Iterator[bytes]:
+def _verify(store: StoreReader, *, is_local_only: bool) -> None:
+    print(f"  read {sum(map(len, _read(store, is_local_only=is_local_only)))} bytes")
+    if not is_local_only and (count := store.check_objects()):
+        print(f"  checked {counted(count, 'object')} in its tier")
+
+
+def _read(store: StoreReader, *, is_local_only: bool) -> Iterator[bytes]:
     """Yield the messages of the open replica, printing progress to stderr."""
     info = store.info()
     first, last = info.state.first_seq, info.state.last_seq
     with ProgressBar(_printable(info.config.name), total=last - first) as bar:
-        for chunk in store.read_chunks():
+        for chunk in store.read_chunks(is_local_only=is_local_only):
             bar.update((chunk.next_seq or last) - first)
             yield chunk.data
 
@@ -161,7 +167,7 @@ def _file_name(name: str) -> str:
     return quote(name, safe="$").replace(".", "%2E")
 
 
-def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
+def _export(store: StoreReader, replica: StoredReplica, target: Path, *, is_local_only: bool) -> None:
     info, compressor = store.info(), S2Session("s2_fast")
     owner = replica.account if replica.account and not replica.is_quarantined else os.path.basename(replica.path)
     directory = target / _file_name(owner) / _file_name(info.config.name)
@@ -171,7 +177,7 @@ def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
         captured = store.capture(with_history=not replica.is_quarantined)
         head = encode_archive_head(info.state, encode_saved_consumers(store.consumers()), captured)
         archive.write(compressor.compress(head))
-        archive.writelines(map(compressor.compress, _read(store)))
+        archive.writelines(map(compressor.compress, _read(store, is_local_only=is_local_only)))
         archive.write(compressor.compress(END))
     # Written last: an interrupted export cannot be restored by mistake.
     metadata = encode_json({"config": encode_config(info.config), "state": info.state})

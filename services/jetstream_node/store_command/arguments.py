@@ -23,7 +23,7 @@ def build_parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(dest="command", required=True)
     for name, text in (
         ("inspect", "list the streams"),
-        ("verify", "read every message and check its checksums"),
+        ("verify", "read every message, also in the tiers, and check its checksums"),
         ("export", "write TARGET/ACCOUNT/STREAM for `nats stream restore`"),
     ):
         example = f"natsfleet store {name} /var/lib/natsfleet" + " backups" * (name == "export")
@@ -42,6 +42,10 @@ def build_parser() -> argparse.ArgumentParser:
         command.add_argument(
             "--quarantined", action="store_true", help="read the quarantined replicas instead of the live ones"
         )
+        if name != "inspect":
+            command.add_argument(
+                "--local-only", action="store_true", help="leave out the messages that are only in a tier"
+            )
         if name == "export":
             command.add_argument("target", metavar="TARGET", type=Path, help="the directory to write to")
     return parser

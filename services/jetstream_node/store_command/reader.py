@@ -23,10 +23,11 @@ from natsfleet.jetstream_node.storage.key_files import FILES as KEY_FILES
 from natsfleet.jetstream_node.storage.meta_store import read_meta_state
 from natsfleet.jetstream_node.storage.node_file import FILE as NODE_FILE
 from natsfleet.jetstream_node.storage.node_file import inspect_node_file
+from natsfleet.jetstream_node.store_command.tiered_objects import StoredTiers, TieredObjects
 from natsfleet.shared.config.options.jetstream import JetStreamOptions
 from natsfleet.shared.engine import queries
 from natsfleet.shared.engine.native import OfflineStore
-from natsfleet.shared.engine.operations import ArchiveChunk
+from natsfleet.shared.engine.operations import ArchiveChunk, ObjectRequest
 from natsfleet.shared.engine.queries import StreamState
 from natsfleet.shared.files.atomic_write import CorruptFileError
 from natsfleet.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError
@@ -59,6 +60,9 @@ class StoreReader:
     def __init__(self, directory: str, settings: JetStreamOptions) -> None:
         self._directory = directory
         self._findings: list[str] = []
+        self._tiers = StoredTiers(directory)
+        self._objects = TieredObjects(self._tiers, [], self._add_finding)
+        self._damaged_parts = set[tuple[str, int]]()
         keys = self._read_keys(settings)
         self._node, problems = inspect_node_file(directory, keys)
         self._findings += problems
@@ -87,6 +91,9 @@ class StoreReader:
         self._findings += [f"{name} failed authentication" for name in rejected]
         return keys
 
+    def _add_finding(self, text: str) -> None:
+        self._findings.append(text)
+
     def take_findings(self) -> list[str]:
         """Return the corruption found since the last call."""
         findings, self._findings = self._findings, []
@@ -114,6 +121,7 @@ class StoreReader:
     def open(self, replica: StoredReplica) -> None:
         """Open a replica and apply all its WAL entries, including a tail that may be unacknowledged."""
         self._store.open_stream(replica.path, None if replica.is_quarantined else replica.group)
+        self._objects = TieredObjects(self._tiers, self._store.tier_objects(), self._add_finding)
 
     def info(self) -> StoredStream:
         """Return the configuration and state of the open replica."""
@@ -136,14 +144,37 @@ class StoreReader:
     def _query(self, query: queries.Query[T]) -> T:
         return cast("T", self._store.query(query))
 
-    def read_chunks(self) -> Iterator[ArchiveChunk]:
+    def read_chunks(self, *, is_local_only: bool = False) -> Iterator[ArchiveChunk]:
         """Yield all messages of the open replica, verifying checksums.
 
         Damaged messages are left out and recorded as findings. An error of the operating system is raised.
         """
-        chunk = ArchiveChunk(1, b"")
-        while chunk.next_seq:
-            yield (chunk := self._store.archive(chunk.next_seq, CHUNK_BYTES))
+        seq = 1
+        while seq:
+            chunk = self._store.archive(seq, CHUNK_BYTES)
+            yield chunk
+            seq = chunk.next_seq
+            if seq and (wanted := self._store.wanted_range()) is not None:
+                seq = self._supply(wanted, seq, is_local_only=is_local_only)
+
+    def _supply(self, wanted: ObjectRequest, seq: int, *, is_local_only: bool) -> int:
+        """Hand over the part of an object that has the message `seq`. Return the sequence to go on with."""
+        data = None if is_local_only else self._objects.read(wanted.name)
+        if data is None:
+            return max(self._objects.find_last_seq(wanted.name), seq) + 1
+        if (wanted.name, wanted.offset) in self._damaged_parts:
+            return seq + 1
+        try:
+            self._store.supply_range(data[wanted.offset : wanted.offset + wanted.length])
+        except OSError as error:
+            self._damaged_parts.add((wanted.name, wanted.offset))
+            self._add_finding(f"the messages from sequence {seq} in one chunk of {wanted.name} are unreadable: {error}")
+            return seq + 1
+        return seq
+
+    def check_objects(self) -> int:
+        """Check the objects of the open replica that `read_chunks` has not needed. Return the number of all."""
+        return self._objects.check_unread()
 
 
 @contextmanager

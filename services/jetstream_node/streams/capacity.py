@@ -28,9 +28,10 @@ class Capacity:
         self.check_counts(account, config, replacing=replacing)
         if replacing is None and self._settings.standalone and self._settings.is_low_on_memory:
             raise _low_memory_error("the server is low on memory, so it takes no new streams")
+        self._check_storage_tier(account, config, replacing=replacing, is_granted=False)
         # A stream without `max_bytes` needs some unreserved space in the tier that it enters.
         is_new = replacing is None or account.tier(replacing.config.num_replicas) != account.tier(config.num_replicas)
-        self._check_bytes(account, config, 1 if config.max_bytes < 0 and is_new else config.max_bytes)
+        self._check_bytes(account, config, 1 if config.reserved_bytes < 0 and is_new else config.reserved_bytes)
 
     def check_counts(self, account: Account, config: StreamConfig, *, replacing: Stream | None) -> None:
         """Raise ApiError if the stream or its `max_consumers` would exceed the account's limits."""
@@ -42,13 +43,24 @@ class Capacity:
         self, account: Account, config: StreamConfig, *, replacing: Stream | None, is_granted: bool
     ) -> None:
         """Like `check_stream`, for a restore or a migration. It may reserve what the stream that it replaces does."""
+        self._check_storage_tier(account, config, replacing=replacing, is_granted=is_granted)
         old = replacing.config if replacing else None
         is_alike = old is not None and (old.storage, old.num_replicas) == (config.storage, config.num_replicas)
-        grows = config.max_bytes > (max(old.max_bytes, 0) if old and is_alike else 0)
+        grows = config.reserved_bytes > (max(old.reserved_bytes, 0) if old and is_alike else 0)
         if not is_granted:
             _check_stream_count(account, config, replacing)
         if grows:
-            self._check_bytes(account, config, config.max_bytes, is_granted=is_granted)
+            self._check_bytes(account, config, config.reserved_bytes, is_granted=is_granted)
+
+    def _check_storage_tier(
+        self, account: Account, config: StreamConfig, *, replacing: Stream | None, is_granted: bool
+    ) -> None:
+        """A stream that has its tier already can still be updated."""
+        if config.storage_tier in ("", replacing and replacing.config.storage_tier):
+            return
+        from natsfleet.jetstream_node.streams.tier_rules import check_tier_access  # Lazy import.
+
+        check_tier_access(config.storage_tier, self._settings, None if is_granted else account.limits or _UNLIMITED)
 
     def check_restore(self, account: Account, config: StreamConfig, size: int, used: Mapping[int, int]) -> None:
         """Raise ApiError unless `size` bytes fit beside the other streams. `used` has their stored bytes by group."""
@@ -91,10 +103,10 @@ class Capacity:
             if total + account.charged_bytes(config, size) > account_limit:
                 raise ApiError(code)
         # The default server limit follows the free space, so it can fall below the existing reservations.
-        if self._settings.standalone and size > (max(own.config.max_bytes, 0) if own and used is None else 0):
+        if self._settings.standalone and size > (max(own.config.reserved_bytes, 0) if own and used is None else 0):
             if used is None:
                 total = self._registry.totals.reserved(config.storage, None, per_replica=True)
-                total -= max(own.config.max_bytes, 0) if own and own.config.storage == config.storage else 0
+                total -= max(own.config.reserved_bytes, 0) if own and own.config.storage == config.storage else 0
             else:
                 total = sum(taken(stream) for _, stream in self._registry.by_group.values())
             if total + size > (self._settings.memory_bytes if in_memory else self._settings.file_bytes):
@@ -156,7 +168,7 @@ def _reserved_by_others(account: Account, config: StreamConfig, own: Stream | No
         for totals in (account.totals, account.pending_totals)
     )
     if own is not None and own.config.storage == config.storage and account.tier(own.config.num_replicas) == tier:
-        total -= account.charged_bytes(own.config, own.config.max_bytes)
+        total -= account.charged_bytes(own.config, own.config.reserved_bytes)
     return total
 
 

@@ -60,7 +60,7 @@ class StreamTotals:
         replicas = max(config.num_replicas, 1)
         tier = self.tiers[replicas]
         tier.streams += sign
-        tier.reserved[config.storage] += sign * max(config.max_bytes, 0)
+        tier.reserved[config.storage] += sign * max(config.reserved_bytes, 0)
         tier.checksum = (tier.checksum + sign * checksum) & CHECKSUM_MASK
         if not tier.streams:
             del self.tiers[replicas]

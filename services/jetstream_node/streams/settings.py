@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from natsfleet.shared.cluster.advertised import configured_cluster
@@ -9,9 +10,21 @@ from natsfleet.shared.config.options.node import Options
 
 
 class NodeSettings:
-    """The current settings. `memory_bytes` and `file_bytes` are the limits that apply if none is configured."""
+    """The current settings. `memory_bytes` and `file_bytes` are the limits that apply if none is configured.
 
-    def __init__(self, options: Options, *, name: str, directory: str, memory_bytes: int, file_bytes: int) -> None:
+    `find_store_format` returns the stored format that a new stream would have.
+    """
+
+    def __init__(
+        self,
+        options: Options,
+        *,
+        name: str,
+        directory: str,
+        memory_bytes: int,
+        file_bytes: int,
+        find_store_format: Callable[[], int],
+    ) -> None:
         assert options.jetstream is not None, "this role requires JetStream to be enabled"
         cluster = configured_cluster(options)
         self.options = options.jetstream
@@ -24,6 +37,9 @@ class NodeSettings:
         self.reads_locally: Final = options.fleet.local_reads
         self.backup_interval_ns = options.fleet.backup_interval_ns
         self.metrics_objects_max = options.fleet.metrics_objects_max
+        self.storage_tiers = {tier.name for tier in options.fleet.tiers}
+        self.tier_object_bytes = options.fleet.tier_object_bytes
+        self.find_store_format: Final = find_store_format
         self.name: Final = name
         self.directory: Final = directory
         self.domain: Final = options.jetstream.domain

@@ -34,7 +34,14 @@ from natsfleet.shared.subjects.tokens import covers, is_valid_subject, overlap
 from natsfleet.shared.subjects.transform import find_transform_error, local_filter
 from natsfleet.shared.wire.go_json.decoding import from_json
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
-from natsfleet.shared.wire.jetstream_values import STAGED_KEY, STREAM_KEYS, describe_new_unknown_key, is_valid_name
+from natsfleet.shared.wire.jetstream_values import (
+    KEEP_LOCAL_KEY,
+    STAGED_KEY,
+    STREAM_KEYS,
+    TIER_KEY,
+    describe_new_unknown_key,
+    is_valid_name,
+)
 from natsfleet.shared.wire.quote import quote
 from natsfleet.shared.wire.times import format_go_duration
 
@@ -82,6 +89,10 @@ def _normalize(
     config = _normalize_schedules(config, pedantic=pedantic)
     config = _normalize_persist_mode(config)
     check_guarantees(config)
+    if TIER_KEY in config.metadata or KEEP_LOCAL_KEY in config.metadata:
+        from natsfleet.jetstream_node.streams.tier_rules import check_tier_settings  # Lazy import.
+
+        check_tier_settings(config)
     check_sources(config)
     if account is not None:
         config = resolve_origins(config, account.streams, pedantic=pedantic)

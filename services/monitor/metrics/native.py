@@ -67,6 +67,10 @@ def collect_metrics(
         metrics += collect_site_metrics(router, limit, now_s)
     if jetstream:
         metrics += collect_replication_metrics(jetstream, limit)
+    if jetstream and jetstream.tiers.tiers:
+        from natsfleet.monitor.metrics.tiers import collect_tier_metrics  # Lazy import: few nodes have tiers.
+
+        metrics += collect_tier_metrics(jetstream.tiers, limit)
     durables = [
         sample.labels for family in metrics if family.name == "natsfleet_consumer_paused" for sample in family.samples
     ]

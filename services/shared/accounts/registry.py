@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from natsfleet.shared.config.options.accounts import AccountJetStream
+from natsfleet.shared.config.options.accounts import ALL_TIERS, AccountJetStream
 
 if TYPE_CHECKING:
     from natsfleet.shared.config.options.node import Options
@@ -44,7 +44,7 @@ def jetstream_limits_by_account(options: Options) -> dict[str, AccountJetStream 
     only_global = set(declared) <= {system} and not options.operators.enabled
     limits = {name: declared.get(name) for name in account_names(options)}
     if only_global:
-        limits[GLOBAL_ACCOUNT] = AccountJetStream()
+        limits[GLOBAL_ACCOUNT] = AccountJetStream(storage_tiers=(ALL_TIERS,))
     return limits
 
 

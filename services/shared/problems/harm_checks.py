@@ -21,7 +21,15 @@ _CONCERNS: Final = {
     "behind": ("ConsumerBehind", "is behind"),
     "redelivering": ("ConsumerRedelivering", "keeps redelivering its messages"),
 }
-_SIZE_LIMITS: Final = ("max_bytes", "max_file", "max_memory", "max_file_store", "max_memory_store", "memory_budget")
+_SIZE_LIMITS: Final = (
+    "max_bytes",
+    "max_file",
+    "max_memory",
+    "max_file_store",
+    "max_memory_store",
+    "memory_budget",
+    "max_tiered",
+)
 
 
 class NodeReports(NamedTuple):
@@ -43,7 +51,7 @@ class NodeReports(NamedTuple):
 
     @property
     def near_limits(self) -> list[LimitUse]:
-        reports = self.router, self.jetstream and self.jetstream.findings
+        reports = self.router, self.jetstream and self.jetstream.findings, self.jetstream and self.jetstream.tiers
         return [use for report in reports if report for use in report.near_limits]
 
 
@@ -71,6 +79,10 @@ def check_nodes(nodes: Sequence[NodeReports], now_s: float) -> Iterator[Problem]
         from natsfleet.shared.problems.site_checks import check_sites  # Lazy import: only a hub needs it.
 
         yield from check_sites(hubs, now_s)
+    if tiered := [node.jetstream for node in nodes if node.jetstream and node.jetstream.tiers.tiers]:
+        from natsfleet.shared.problems.tier_checks import check_tiers  # Lazy import: few nodes have tiers.
+
+        yield from check_tiers(tiered, now_s)
     for node in nodes:
         yield from _check_router(node.name, node.router) if node.router else ()
         yield from _check_consumers(node.jetstream) if node.jetstream else ()

@@ -37,6 +37,10 @@ KINDS: Final[Mapping[str, Kind]] = {
     "QuorumRecovered": Kind("critical", "Check whether the newest messages are missing, and publish them again."),
     "DiskFull": Kind("critical", "Free space or enlarge the volume, and check the disk for errors."),
     "ReplicaDamaged": Kind("critical", "Check the node's disk, and that another replica is running to repair from."),
+    "TierObjectUnreadable": Kind(
+        "critical", "Put the object back from an earlier version or a copy, or restore the stream."
+    ),
+    "TierDown": Kind("critical", "Check the bucket or the directory, the route to it, and the node's credentials."),
     "PublishesRefused": Kind("critical", "Raise the limit, or remove messages that are no longer needed."),
     "ConsumerLostMessages": Kind(
         "critical", "Start or speed up the consumer's workers, and raise the stream's limits."
@@ -48,6 +52,9 @@ KINDS: Final[Mapping[str, Kind]] = {
     "StreamMoveBlocked": Kind("warning", "Start or add the server that the move waits for, or cancel the move."),
     "DiskLow": Kind("warning", "Enlarge the volume, or limit the size or the age of the largest streams."),
     "DiskFillingUp": Kind("warning", "Enlarge the volume, or limit the size or the age of the growing streams."),
+    "TierThrottled": Kind("warning", "Raise the store's request quota, or give the tier a larger cache."),
+    "TierSlow": Kind("warning", "Check the store's load and the link to it."),
+    "TierUploadsBehind": Kind("warning", "Remove the cause before the disk or the stream's local limit is full."),
     "BackupOverdue": Kind("warning", "Check the job that runs `natsfleet backup`, and read its last output."),
     "DeadLettersStuck": Kind("warning", "Create the dead letter stream, or make room in it. The letters are kept."),
     "ConsumerStalled": Kind("warning", "Check the application that reads this consumer, or pause or delete it."),

@@ -520,6 +520,63 @@ class RaftConnection(msgspec.Struct, frozen=True):
     sent_bytes: int
 
 
+class TierRequests(msgspec.Struct, frozen=True):
+    """A node's requests of one kind to a tier, and the time that they have taken together."""
+
+    kind: str
+    total: int
+    failures: int
+    duration_s: float
+
+
+class TierStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """A tier as one node sees it. `trouble` is empty, or "down", "throttled" or "slow" since the Unix time `since_s`."""
+
+    name: str
+    trouble: str = ""
+    cause: str = ""
+    since_s: float = 0
+    stored_bytes: int = 0
+    """The objects of the streams that the node leads."""
+    requests: list[TierRequests] = []
+    uploaded_bytes: int = 0
+    downloaded_bytes: int = 0
+    cache_bytes: int = 0
+    cache_bytes_max: int = 0
+    cache_hits: int = 0
+    cache_misses: int = 0
+
+
+class TieredStream(msgspec.Struct, frozen=True, kw_only=True):
+    """A replica of a stream with a tier. `tier` is empty while the stream leaves it."""
+
+    stream: StreamName
+    tier: str
+    is_leader: bool = True
+    local_bytes: int = 0
+    tiered_bytes: int = 0
+    objects: int = 0
+    object_bytes: int = 0
+    foreign_objects: int = 0
+    uploaded_seq: int = 0
+    lag_bytes: int = 0
+    lag_s: float = 0
+    chunk_hits: int = 0
+    chunk_misses: int = 0
+    obstacle: str = ""
+    """Why it cannot upload, if that is known."""
+    unreadable_object: str = ""
+    fetch_error: str = ""
+
+
+class TierReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A node's tiers. `streams` has those that it leads, and those of which it cannot read an object."""
+
+    tiers: list[TierStatus] = []
+    streams: list[TieredStream] = []
+    near_limits: list[LimitUse] = []
+
+
 class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `GROUPZ`."""
 
@@ -551,6 +608,7 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     backups: list[AccountBackup] = []
     """The oldest first. An account without any backup is listed only if `fleet { backup_interval }` is set."""
     encryption: Encryption = Encryption()
+    tiers: TierReport = TierReport()
     process: Process | None = None
     consumers: list[ConsumerStatus] = []
     """Consumers of the requested stream, if this node is its leader."""

@@ -14,6 +14,8 @@ STAGED_KEY: Final = "natsfleet.migrating"
 STALE_READS_KEY: Final = "natsfleet.stale_reads"
 READS_KEY: Final = "natsfleet.reads"
 SYNC_INTERVAL_KEY: Final = "natsfleet.sync_interval"
+TIER_KEY: Final = "natsfleet.tier"
+KEEP_LOCAL_KEY: Final = "natsfleet.tier.keep_local"
 TARGET_KEY: Final = "natsfleet.dead_letter.stream"
 CAUSES_KEY: Final = "natsfleet.dead_letter.on"
 ORDER_KEY: Final = "natsfleet.order.key"
@@ -32,9 +34,13 @@ INTO_KEY: Final = "natsfleet-edge.into"
 CAUSES: Final = ("max_deliver", "terminated")
 """The values of `CAUSES_KEY`."""
 
-STREAM_KEYS: Final = (SYNC_INTERVAL_KEY, READS_KEY, STALE_READS_KEY, STAGED_KEY)
+STREAM_KEYS: Final = (SYNC_INTERVAL_KEY, READS_KEY, STALE_READS_KEY, TIER_KEY, KEEP_LOCAL_KEY, STAGED_KEY)
 CONSUMER_KEYS: Final = (TARGET_KEY, CAUSES_KEY, ORDER_KEY, DELAY_KEY)
 Sequence: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
+
+TIER_NAME: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
+"""It has no upper case, because `nsc` writes the tag that gives an account a tier in lower case."""
+TIER_NAME_RULE: Final = "has up to 32 lower-case letters, digits, hyphens and underscores"
 
 _INVALID_NAME_CHARS: Final = re.compile(r"[ \t\r\n\f.*>\\/]")
 

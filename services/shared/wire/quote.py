@@ -65,3 +65,8 @@ def _unescape(found: re.Match[str]) -> str:
         return _UNESCAPED.get(escape, escape)
     code = int(escape[2:], 16)
     return chr(0xDC00 + code if escape[1] == "x" and code >= 0x80 else code)
+
+
+def quote_unprintable(text: str) -> str:
+    """Return a text as it is, or quoted if it has characters that a terminal would act on."""
+    return text if text.isprintable() else quote(text)

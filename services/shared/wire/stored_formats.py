@@ -18,6 +18,8 @@ ORPHANS_FORMAT: Final = 13
 """The meta state lists the removed mirrors and sources whose origin may keep a consumer for them."""
 CUTOFFS_FORMAT: Final = 13
 """The meta state has the time from which a deleted stream should have stored nothing."""
+TIERS_FORMAT: Final = 13
+"""A stream can have a tier, and the meta state has the owner of the objects."""
 
 UPGRADE_PATHS: Final = (
     "Either upgrade the cluster to release 1.2.0 and finalize that first, "

@@ -12,12 +12,13 @@ from natsfleet.shared.client.client import connect
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.settings import add_connection_options, resolve_settings
 from natsfleet.shared.process.command_line import command_parser
+from natsfleet.shared.wire.quote import quote_unprintable
 from natsfleet.tools.arguments import parse_whole_seconds
 from natsfleet.tools.backup import upkeep
 from natsfleet.tools.backup.backup import Backup, BackupResult
 from natsfleet.tools.backup.deployment import Deployment, open_deployment
 from natsfleet.tools.backup.lock import Lock
-from natsfleet.tools.backup.manifest import Scope, printable
+from natsfleet.tools.backup.manifest import Scope
 from natsfleet.tools.backup.options import (
     add_location_options,
     add_scope_options,
@@ -94,7 +95,7 @@ def _resolve_scope(options: argparse.Namespace, deployment: Deployment) -> Scope
             raise CommandError("the system account has no streams of its own; add --all-accounts or --account")
         return scope
     if options.all_accounts or scope.accounts not in ([], deployment.accounts):
-        own = printable(deployment.accounts[0])
+        own = quote_unprintable(deployment.accounts[0])
         raise CommandError(f"this login reaches only account {own}; other accounts need a user of the system account")
     return replace(scope, accounts=deployment.accounts)
 

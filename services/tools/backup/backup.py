@@ -17,11 +17,12 @@ from natsfleet.shared.process.command_line import ProgressBar
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.quote import quote_unprintable
 from natsfleet.shared.wire.times import rfc3339
 from natsfleet.tools.backup.codec import DamageError
 from natsfleet.tools.backup.deployment import Deployment
 from natsfleet.tools.backup.lock import Lock
-from natsfleet.tools.backup.manifest import Chunk, Run, Scope, StreamBackup, StreamKey, format_size, printable
+from natsfleet.tools.backup.manifest import Chunk, Run, Scope, StreamBackup, StreamKey, format_size
 from natsfleet.tools.backup.planning import find_origins, order_streams
 from natsfleet.tools.backup.repository import Repository
 from natsfleet.tools.backup.stream_copy import StreamCopy
@@ -177,9 +178,8 @@ class Backup:
                     self._fail(StreamKey(account, ""), error)
                 else:
                     self._removed_accounts.add(account)
-                    progress(
-                        f"warning: account {printable(account)} keeps its previous copy, if any: {printable(str(error))}"
-                    )
+                    cause = quote_unprintable(str(error))
+                    progress(f"warning: account {quote_unprintable(account)} keeps its previous copy, if any: {cause}")
                 continue
             for key in filter(scope.has, (StreamKey(account, name) for name in names if not is_replacement_name(name))):
                 self._readers.append(reader := StreamReader(js, key.stream))
@@ -188,8 +188,8 @@ class Backup:
             self._fail_missing_for_now(account, set(names))
         for name in sorted(set(scope.streams) - {key.stream for key in self._copies}):
             if previous is None:
-                raise CommandError(f"there is no stream {printable(name)}")
-            progress(f"warning: there is no stream {printable(name)}")
+                raise CommandError(f"there is no stream {quote_unprintable(name)}")
+            progress(f"warning: there is no stream {quote_unprintable(name)}")
 
     def _fail_missing_for_now(self, account: str, names: set[str]) -> None:
         """A restore has deleted these streams and has yet to swap in their replacements, so they keep their copies."""
@@ -239,7 +239,9 @@ class Backup:
     def _fail(self, key: StreamKey, error: ApiError) -> None:
         if not self._deployment.is_connected:
             raise CommandError(f"{error}; run the same command to resume")
-        self._failures[key] = f"{key if key.stream else printable(key.account)}: {printable(str(error))}"
+        self._failures[key] = (
+            f"{key if key.stream else quote_unprintable(key.account)}: {quote_unprintable(str(error))}"
+        )
         progress(f"  FAILED {self._failures[key]}")
 
     def _describe(self) -> list[StreamBackup]:

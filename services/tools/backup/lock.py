@@ -19,9 +19,9 @@ import msgspec
 
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.linux.process import find_pid_space, read_uptime_ns
+from natsfleet.shared.object_storage.storage import Storage
+from natsfleet.shared.wire.quote import quote_unprintable
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
-from natsfleet.tools.backup.manifest import printable
-from natsfleet.tools.backup.storage import Storage
 
 RENEW_S: Final = 15.0
 HELD_S: Final = 240.0
@@ -116,7 +116,7 @@ class Lock:
             is_local = holder.pid_space and holder.pid_space == self._holder.pid_space
             if left_s > 0 and not (is_local and not _is_running(holder.pid)):
                 raise CommandError(
-                    f"another {printable(holder.command)} is using {self._storage} (process {holder.pid} on "
-                    f"{printable(holder.host)}); if it has died, its lock expires in {left_s:.0f} s"
+                    f"another {quote_unprintable(holder.command)} is using {self._storage} (process {holder.pid} on "
+                    f"{quote_unprintable(holder.host)}); if it has died, its lock expires in {left_s:.0f} s"
                 )
             self._storage.delete(name)

@@ -11,7 +11,7 @@ from natsfleet.shared.backup.consumers import SavedConsumer
 from natsfleet.shared.engine.native import SequenceSet
 from natsfleet.shared.engine.queries import LetterBackup
 from natsfleet.shared.wire.go_json.fields import JsonObject
-from natsfleet.shared.wire.quote import quote
+from natsfleet.shared.wire.quote import quote_unprintable
 
 CHUNK_NAME: Final = r"data/[0-9a-f]{2}/[0-9a-f]{30}"
 RECORD_EXTRA_BYTES: Final = 21
@@ -23,12 +23,7 @@ class StreamKey(NamedTuple):
     stream: str
 
     def __str__(self) -> str:
-        return " > ".join(map(printable, self))
-
-
-def printable(name: str) -> str:
-    """Return a name as it is, or quoted if it has characters that a terminal would act on."""
-    return name if name.isprintable() else quote(name)
+        return " > ".join(map(quote_unprintable, self))
 
 
 class Chunk(msgspec.Struct, frozen=True, kw_only=True):
@@ -97,7 +92,7 @@ class Scope(msgspec.Struct, frozen=True):
     streams: list[str]
 
     def __str__(self) -> str:
-        streams, accounts = (", ".join(map(printable, names)) for names in (self.streams, self.accounts))
+        streams, accounts = (", ".join(map(quote_unprintable, names)) for names in (self.streams, self.accounts))
         return f"{streams or 'all streams'} of {f'account {accounts}' if accounts else 'all accounts'}"
 
     def has_account(self, account: str) -> bool:

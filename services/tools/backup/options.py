@@ -7,10 +7,14 @@ import os
 from pathlib import Path
 
 from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.object_storage.directory import DirectoryStorage
+from natsfleet.shared.object_storage.storage import Storage, StorageError
 from natsfleet.shared.process.command_line import add_json_option
+from natsfleet.shared.wire.s3_locations import S3_SCHEME, parse_s3_location
 from natsfleet.shared.wire.text_files import TextEncodingError, decode_text
 from natsfleet.tools.backup.manifest import Scope
-from natsfleet.tools.backup.storage import DirectoryStorage, Storage
+from natsfleet.tools.backup.retries import RetriedStorage
+from natsfleet.tools.command import progress
 
 
 def add_location_options(parser: argparse.ArgumentParser) -> None:
@@ -52,15 +56,26 @@ def parse_count(text: str) -> int:
 
 def open_storage(options: argparse.Namespace) -> Storage:
     location = options.location
-    if location.startswith("s3://"):
-        from natsfleet.tools.backup.s3 import S3Storage  # Lazy import of the libraries for S3.
-
-        return S3Storage(location, allows_instance_role=options.instance_role)
+    if location.startswith(S3_SCHEME):
+        return open_bucket(location, allows_instance_role=options.instance_role)
     if not location or "://" in location:
         raise CommandError("the location must be a directory or s3://BUCKET/PREFIX")
     if os.path.exists(location) and not os.path.isdir(location):
         raise CommandError(f"{location} is not a directory")
     return DirectoryStorage(Path(location))
+
+
+def open_bucket(location: str, *, allows_instance_role: bool) -> Storage:
+    # Lazy imports of the libraries for S3.
+    from natsfleet.shared.object_storage.aws_settings import AwsChoices
+    from natsfleet.shared.object_storage.s3 import S3Storage
+
+    choices = AwsChoices(allows_instance_role=allows_instance_role)
+    try:
+        bucket = S3Storage(parse_s3_location(location), choices, warn=lambda text: progress(f"  warning: {text}"))
+    except (StorageError, ValueError) as error:
+        raise CommandError(str(error)) from None
+    return RetriedStorage(bucket)
 
 
 def read_passphrase(path: Path | None) -> str:

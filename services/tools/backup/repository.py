@@ -10,10 +10,10 @@ import msgspec
 
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.engine.native import summarize_entries
+from natsfleet.shared.object_storage.storage import Storage
 from natsfleet.shared.wire.untrusted_json import BULK_BYTES_MAX, InvalidJsonError, decode_json
 from natsfleet.tools.backup.codec import HEADER, DamageError, create_header, open_header
 from natsfleet.tools.backup.manifest import CHUNK_NAME, Chunk, Run
-from natsfleet.tools.backup.storage import Storage
 from natsfleet.tools.command import progress
 
 CHECKPOINT: Final = "checkpoint"

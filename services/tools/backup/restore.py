@@ -21,14 +21,15 @@ from natsfleet.shared.wire.edge import RECORDS_STREAM
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import STAGED_KEY
 from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.quote import quote_unprintable
 from natsfleet.tools.backup import site_records
 from natsfleet.tools.backup.deployment import Deployment
-from natsfleet.tools.backup.manifest import Chunk, Run, StreamKey, format_size, printable
+from natsfleet.tools.backup.manifest import Chunk, Run, StreamKey, format_size
 from natsfleet.tools.backup.planning import list_dead_letter_targets
 from natsfleet.tools.backup.repository import Repository
 from natsfleet.tools.backup.restore_plan import Planner, Task
+from natsfleet.tools.backup.retries import OutageError
 from natsfleet.tools.backup.selection import RestoreSettings, Selection
-from natsfleet.tools.backup.storage import OutageError
 from natsfleet.tools.backup.stream_restore import (
     MismatchError,
     RestoredStream,
@@ -155,7 +156,7 @@ class Restore:
                 if await self._deployment.push_jwt(account, jwt):
                     self._result["jwts"] += 1
                 else:
-                    progress(f"The resolver keeps its newer JWT of {printable(account)}")
+                    progress(f"The resolver keeps its newer JWT of {quote_unprintable(account)}")
             except CommandError as error:
                 self._check_connected(error)
                 self._fail_jwt(account, str(error))
@@ -175,7 +176,9 @@ class Restore:
 
     def _announce(self) -> None:
         run, due = self._run, [task for task in self._tasks.values() if task.is_due]
-        target = "" if self._deployment.is_system else f" into account {printable(self._deployment.accounts[0])}"
+        target = (
+            "" if self._deployment.is_system else f" into account {quote_unprintable(self._deployment.accounts[0])}"
+        )
         progress(
             f"Restoring run {run.number} of {run.finished}{target}: {counted(len(due), 'stream')} of "
             f"{format_size(sum(task.wanted.stored_bytes for task in due))}, "
@@ -185,14 +188,14 @@ class Restore:
         if run.jwts and self._settings.with_jwts and not self._deployment.is_system:
             progress("  The run's JWTs are left out, because they need a user of the system account")
         for failure in run.failures:
-            progress(f"  warning: the run has no copy, or an earlier one, of {printable(failure)}")
+            progress(f"  warning: the run has no copy, or an earlier one, of {quote_unprintable(failure)}")
         for task in self._tasks.values():
             for line in self._describe(task):
                 progress(f"  {line}")
 
     def _describe(self, task: Task) -> Iterable[str]:
         if task.failure:
-            yield f"{task.key} cannot be restored: {printable(task.failure)}"
+            yield f"{task.key} cannot be restored: {quote_unprintable(task.failure)}"
         elif task.was_activated:
             yield f"{task.key} was activated by an earlier attempt"
         elif task.gains_sites:
@@ -202,7 +205,7 @@ class Restore:
             timing = "deleted first" if self._settings.deletes_first else "replaced once its copy is verified"
             yield f"{task.key} exists {state}, and is {'kept' if task.is_kept else timing}"
         for found in task.existing.unfinished if task.is_kept else ():
-            yield f"warning: the unfinished copy {printable(found.name)} takes room until you delete it"
+            yield f"warning: the unfinished copy {quote_unprintable(found.name)} takes room until you delete it"
         if not task.is_due:
             return
         if task.existing.unfinished:
@@ -323,7 +326,7 @@ class Restore:
         try:
             return await verify_live(self._api(task), task.wanted, created=live.created, sha256="")
         except MismatchError as error:
-            progress(f"  warning: {task.key} has changed since its activation: {printable(str(error))}")
+            progress(f"  warning: {task.key} has changed since its activation: {quote_unprintable(str(error))}")
             account, stream = task.key
             return RestoredStream(account=account, stream=stream, messages=live.state.messages, expired=0, sha256="")
 
@@ -335,7 +338,9 @@ class Restore:
         displaced = [self._tasks.get(StreamKey(task.key.account, name)) for name in task.plan.displaces]
         for name, other in zip(task.plan.displaces, displaced, strict=True):
             if other is None or (other.failure and other.key not in self._deleted):
-                raise CommandError(f"its subjects overlap with those of {printable(name)}, which was not replaced")
+                raise CommandError(
+                    f"its subjects overlap with those of {quote_unprintable(name)}, which was not replaced"
+                )
         for other in (*displaced, *map(self._tasks.get, self._selection.takers.get(task.key, ()))):
             if other is not None and other.is_due and other.key in self._staged:
                 await self._delete_live(other)
@@ -355,7 +360,7 @@ class Restore:
                 self._unavailable = self._unavailable + 1 if is_transient else 0
                 self._check_connected(error)
                 task.failure = str(error) + "; run the same command to resume" * is_transient
-                progress(f"  FAILED {task.key}: {printable(task.failure)}")
+                progress(f"  FAILED {task.key}: {quote_unprintable(task.failure)}")
                 if not is_transient and not (task.key in self._deleted and task.key in self._digests):
                     await self._discard(task)
 
@@ -373,7 +378,8 @@ class Restore:
                 elif STAGED_KEY in now.metadata:
                     await self._delete(task, staged.name)
             except ApiError as error:
-                progress(f"  warning: the unfinished stream {printable(staged.name)} stays: {printable(str(error))}")
+                cause = quote_unprintable(str(error))
+                progress(f"  warning: the unfinished stream {quote_unprintable(staged.name)} stays: {cause}")
 
     # The outcome.
 
@@ -403,8 +409,8 @@ class Restore:
 
 def _format_failure(failure: NotRestored) -> str:
     account, stream = failure["account"], failure["stream"]
-    name = StreamKey(account, stream) if stream else f"the JWT of {printable(account)}"
-    return f"{name}: {printable(failure['cause'])}"
+    name = StreamKey(account, stream) if stream else f"the JWT of {quote_unprintable(account)}"
+    return f"{name}: {quote_unprintable(failure['cause'])}"
 
 
 class _ChunkProgress(ProgressBar):

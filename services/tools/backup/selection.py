@@ -12,7 +12,8 @@ from natsfleet.shared.backup.consumers import SavedConsumer
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.engine.queries import LetterBackup
 from natsfleet.shared.wire.go_json.fields import JsonObject
-from natsfleet.tools.backup.manifest import RECORD_EXTRA_BYTES, Run, Scope, StreamBackup, StreamKey, printable
+from natsfleet.shared.wire.quote import quote_unprintable
+from natsfleet.tools.backup.manifest import RECORD_EXTRA_BYTES, Run, Scope, StreamBackup, StreamKey
 from natsfleet.tools.backup.planning import find_feeders, list_dead_letter_targets, order_streams
 from natsfleet.tools.migrate.selection import adapt_config
 
@@ -68,9 +69,9 @@ class Selection:
         accounts = {key.account for key in chosen}
         jwts = {account: jwt for account, jwt in run.jwts.items() if scope.has_account(account)}
         for name in set(scope.accounts) - {stream.account for stream in run.streams} - jwts.keys():
-            raise CommandError(f"run {run.number} has no account {printable(name)}")
+            raise CommandError(f"run {run.number} has no account {quote_unprintable(name)}")
         for name in set(scope.streams) - {key.stream for key in chosen}:
-            raise CommandError(f"run {run.number} has no stream {printable(name)}")
+            raise CommandError(f"run {run.number} has no stream {quote_unprintable(name)}")
         if not chosen and not jwts:
             raise CommandError(f"run {run.number} is empty; choose another with --run or --time")
         if not is_system and len(accounts) > 1:

@@ -20,9 +20,10 @@ from natsfleet.shared.client.jetstream import ApiError
 from natsfleet.shared.engine.native import SequenceSet
 from natsfleet.shared.engine.queries import StreamState
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
+from natsfleet.shared.wire.quote import quote_unprintable
 from natsfleet.shared.wire.times import rfc3339
 from natsfleet.tools.backup.codec import DamageError
-from natsfleet.tools.backup.manifest import Chunk, StreamBackup, StreamKey, printable
+from natsfleet.tools.backup.manifest import Chunk, StreamBackup, StreamKey
 from natsfleet.tools.backup.planning import find_rewrites
 from natsfleet.tools.backup.repository import Repository
 from natsfleet.tools.command import progress
@@ -122,7 +123,7 @@ class StreamCopy:
                 smallest_lag = min(lag, smallest_lag)
                 if error.err_code != ErrorCode.SNAPSHOT_FAILED or fruitless == FRUITLESS_CAPTURES_MAX:
                     raise
-                progress(f"  {self.key} continues from a later position: {printable(str(error))}")
+                progress(f"  {self.key} continues from a later position: {quote_unprintable(str(error))}")
 
     async def _update(self, head: Head, *, is_final: bool) -> None:
         taken, state = rfc3339(time.time_ns()), head.state

@@ -18,9 +18,10 @@ from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.net.jetstream import StreamInfo
 from natsfleet.shared.wire.jetstream_values import STAGED_KEY
+from natsfleet.shared.wire.quote import quote_unprintable
 from natsfleet.shared.wire.times import parse_rfc3339_ns
 from natsfleet.tools.backup.codec import DamageError
-from natsfleet.tools.backup.manifest import Chunk, StreamBackup, printable
+from natsfleet.tools.backup.manifest import Chunk, StreamBackup
 from natsfleet.tools.backup.repository import Repository
 from natsfleet.tools.backup.selection import WantedStream
 from natsfleet.tools.command import progress
@@ -175,6 +176,8 @@ def _verify_consumers(wanted: WantedStream, head: Head) -> None:
     for name, saved in wanted.consumers.items():
         floor = min(saved.state.ack_floor.stream_seq, wanted.saved.last_seq)
         if (live := head.consumers.get(name)) is None and saved.config.get("inactive_threshold"):
-            progress(f"  warning: consumer {wanted.key} > {printable(name)} has had no client since its activation")
+            progress(
+                f"  warning: consumer {wanted.key} > {quote_unprintable(name)} has had no client since its activation"
+            )
         elif live is None or live.state.delivered.stream_seq < floor:
-            raise MismatchError(f"the live stream lacks the consumer {printable(name)}, or its position")
+            raise MismatchError(f"the live stream lacks the consumer {quote_unprintable(name)}, or its position")

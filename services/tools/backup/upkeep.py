@@ -10,9 +10,10 @@ from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.engine.native import SequenceSet
 from natsfleet.shared.process.command_line import ProgressBar
 from natsfleet.shared.wire.plurals import counted
+from natsfleet.shared.wire.quote import quote_unprintable
 from natsfleet.tools.backup.codec import DamageError
 from natsfleet.tools.backup.lock import Lock
-from natsfleet.tools.backup.manifest import Chunk, Run, StreamBackup, StreamKey, format_size, printable
+from natsfleet.tools.backup.manifest import Chunk, Run, StreamBackup, StreamKey, format_size
 from natsfleet.tools.backup.repository import Repository
 from natsfleet.tools.command import progress
 
@@ -127,12 +128,13 @@ def _describe(run: Run) -> RunRow:
 def _print_details(row: RunRow) -> None:
     for each in row["streams"]:
         progress(
-            f"  {printable(each['account'])} > {printable(each['stream'])}: {counted(each['messages'], 'message')} "
+            f"  {quote_unprintable(each['account'])} > {quote_unprintable(each['stream'])}: "
+            f"{counted(each['messages'], 'message')} "
             f"up to sequence {each['last_seq']}, {counted(each['consumers'], 'consumer')}, as of {each['taken']}"
             + ("" if each["reached_end"] else ", behind its publishers")
         )
     for failure in row["failures"]:
-        progress(f"  FAILED {printable(failure)}")
+        progress(f"  FAILED {quote_unprintable(failure)}")
 
 
 class ChunkChecker:

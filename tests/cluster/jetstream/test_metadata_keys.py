@@ -18,7 +18,8 @@ def server(fleet):
 async def test_a_create_or_update_cannot_add_an_unknown_key(server):
     async with jetstream_client(server) as js:
         await js.create_stream("S", metadata={"natsfleet.stale_reads": "deny", "natsfleet": "a", "my.natsfleet.b": "c"})
-        known = "natsfleet.sync_interval, natsfleet.reads, natsfleet.stale_reads and natsfleet.migrating"
+        known = "natsfleet.sync_interval, natsfleet.reads, natsfleet.stale_reads, natsfleet.tier, "
+        known += "natsfleet.tier.keep_local and natsfleet.migrating"
         for key, advice in [
             ("natsfleet.stale_read", f"the known keys are {known}"),
             ("Natsfleet.stale_reads", "the known keys are"),

@@ -117,6 +117,11 @@ def test_node_without_declarations_loads_no_code_for_them(modules: ModulesByProc
     assert not [name for names in modules.values() for name in names if ".declarations" in name]
 
 
+def test_node_without_tiers_loads_no_code_for_them(modules: ModulesByProcess) -> None:
+    parts = (".tiers", ".tier_", ".object_storage", "obstore", "botocore")
+    assert not [name for names in modules.values() for name in names if any(part in name for part in parts)]
+
+
 def test_node_without_leafnodes_loads_no_code_for_sites(modules: ModulesByProcess) -> None:
     parts = (".site_", ".sites", ".unsent")
     assert not [name for names in modules.values() for name in names if any(part in name for part in parts)]

@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from natsfleet.shared.client.errors import CommandError
-from natsfleet.tools.backup.aws_settings import AwsSettings, Keys
+from natsfleet.shared.object_storage.aws_settings import AwsChoices, AwsSettings, Keys
+from natsfleet.shared.object_storage.storage import StorageError
 from tests.kit.aws_mock import WEB_TOKEN
 
 KEYS = {"AWS_ACCESS_KEY_ID": "VARIABLE", "AWS_SECRET_ACCESS_KEY": "secret"}
@@ -33,7 +33,7 @@ def find(aws, tmp_path, monkeypatch):
         (tmp_path / ".aws/config").write_text(config)
         (tmp_path / ".aws/credentials").write_text(credentials)
         with mock.patch.dict(os.environ, variables):
-            settings = AwsSettings(allows_instance_role=True)
+            settings = AwsSettings(AwsChoices(allows_instance_role=True), warn=print)
             settings.keys = settings.fetch_keys()
         return settings
 
@@ -111,7 +111,7 @@ def test_only_credentials_in_the_environment_get_past_an_unreadable_file(find, t
     assert find(**KEYS, HOME="/dev/null").keys.access_key == "VARIABLE"
     assert find(**KEYS, HOME=str(tmp_path / "loop")).keys.access_key == "VARIABLE"
     assert "loop/.aws/config cannot be read" in capfd.readouterr().out
-    with pytest.raises(CommandError, match="loop cannot be read"):
+    with pytest.raises(StorageError, match="loop cannot be read"):
         find("", f"[default]\n{FILE_KEYS}", AWS_CONFIG_FILE=str(tmp_path / "loop"))
 
 
@@ -128,10 +128,10 @@ def test_only_credentials_in_the_environment_get_past_an_unreadable_file(find, t
     ],
 )
 def test_mistakes_are_named(find, config, variables, cause):
-    with pytest.raises(CommandError, match=cause):
+    with pytest.raises(StorageError, match=cause):
         find(config, **variables)
 
 
 def test_token_is_not_sent_without_tls(find, aws):
-    with pytest.raises(CommandError, match="only over HTTPS; set AWS_ENDPOINT_URL_STS"):
+    with pytest.raises(StorageError, match="only over HTTPS; set AWS_ENDPOINT_URL_STS"):
         find(**WEB_IDENTITY, AWS_ENDPOINT_URL_STS=aws.environment["AWS_ENDPOINT_URL"])

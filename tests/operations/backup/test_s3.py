@@ -13,8 +13,9 @@ import pytest
 import trio
 
 from natsfleet.shared.client.errors import CommandError
-from natsfleet.tools.backup import s3
-from natsfleet.tools.backup.storage import OutageError
+from natsfleet.tools.backup import retries
+from natsfleet.tools.backup.options import open_bucket
+from natsfleet.tools.backup.retries import OutageError
 from tests.kit.aws_mock import SSO_TOKEN, WEB_TOKEN, Refusal
 from tests.kit.dead_letters import read_payloads
 from tests.kit.eventually import eventually, eventually_blocking
@@ -59,9 +60,9 @@ async def test_passing_errors_are_outlasted(on_s3, js, aws, refusal):
 
 
 def test_retries_end_at_the_deadline_and_are_not_repeated_for_the_clean_up(aws, monkeypatch):
-    monkeypatch.setattr(s3, "RETRY_FOR_S", 1.0)
+    monkeypatch.setattr(retries, "RETRY_FOR_S", 1.0)
     os.environ.update(KEYS)
-    storage, requests = s3.S3Storage("s3://bucket", allows_instance_role=False), []
+    storage, requests = open_bucket("s3://bucket", allows_instance_role=False), []
     aws.refuse = lambda method, key: requests.append(method) or Refusal(400, "RequestTimeout")
     with pytest.raises(OutageError, match="RequestTimeout"):
         storage.put("a", b"")
@@ -166,7 +167,7 @@ def test_profile_with_mfa_needs_a_terminal(aws, tmp_path, monkeypatch):
     )
     os.environ["AWS_CONFIG_FILE"] = str(config)
     with warnings.catch_warnings(action="ignore"), pytest.raises(CommandError, match="needs an MFA code"):
-        s3.S3Storage("s3://bucket", allows_instance_role=False)
+        open_bucket("s3://bucket", allows_instance_role=False).get("a")
 
 
 async def test_assumed_role(on_s3, aws, tmp_path):
@@ -237,7 +238,7 @@ def test_keys_of_a_process_are_renewed_before_they_expire(aws, tmp_path):
     (config := tmp_path / "config").write_text(f"[default]\ncredential_process = cat {tmp_path}/keys\n")
     os.environ["AWS_CONFIG_FILE"] = str(config)
     print_keys("FIRST", 1)
-    storage = s3.S3Storage("s3://bucket", allows_instance_role=False)
+    storage = open_bucket("s3://bucket", allows_instance_role=False)
     storage.put("a", b"")
     print_keys("SECOND", 600)
     eventually_blocking(lambda: storage.put("a", b"") or "SECOND" in aws.access_keys)

@@ -5,8 +5,6 @@ See `docs/design/operations.md#staged-streams`.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from natsfleet.jetstream_node.api.handlers.confined_restores import check_restored_consumer, check_restored_letters
 from natsfleet.jetstream_node.api.handlers.fragments import FragmentBuffers, decode_packed
 from natsfleet.jetstream_node.api.handlers.request import Request
@@ -22,6 +20,7 @@ from natsfleet.jetstream_node.schema.decoding import decode
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
 from natsfleet.jetstream_node.streams.registry import Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
 from natsfleet.jetstream_node.streams.staging import is_staged
 from natsfleet.shared.backup.requests import ImportBatch
 from natsfleet.shared.engine import queries
@@ -33,14 +32,14 @@ from natsfleet.shared.wire.quote import quote
 class ImportHandler:
     """Runs on the leader of the staged stream."""
 
-    def __init__(self, store: WorkerClient, lifecycle: StreamLifecycle, *, max_payload: Callable[[], int]) -> None:
+    def __init__(self, store: WorkerClient, lifecycle: StreamLifecycle, settings: NodeSettings) -> None:
         self._store = store
         self._lifecycle = lifecycle
-        self._max_payload = max_payload
+        self._settings = settings
         self._fragments = FragmentBuffers()
 
     def _check_size(self, size: int) -> None:
-        check_batch_size(size, max_payload=self._max_payload())
+        check_batch_size(size, max_payload=self._settings.max_payload)
 
     async def handle(self, request: Request) -> LoadResult | Empty:
         """Buffer a fragment. After the last one, apply the batch and return the stream's totals."""
@@ -54,6 +53,12 @@ class ImportHandler:
             raise ApiError(ErrorCode.UNAVAILABLE, "the previous batch is missing; send this one again after it")
         removed = [SequenceRange(*each) for each in batch.remove]
         loaded = await load_batch(self._store, stream, batch.entries, removed, is_granted=request.is_granted)
+        if batch.entries and stream.config.storage_tier:
+            from natsfleet.jetstream_node.api.handlers.tiered_restores import (
+                wait_for_uploads,
+            )  # Lazy import.
+
+            await wait_for_uploads(self._store, stream, object_bytes=self._settings.tier_object_bytes)
         if batch.supplements:
             await self._store.execute(stream.group, EndBatch(supplements=batch.supplements))
         if batch.dead_letters:

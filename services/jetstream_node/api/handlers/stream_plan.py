@@ -100,6 +100,10 @@ class PlanHandler:
 
         def stage(index: int) -> None:
             size = params.streams[index].stored_bytes
+            if configs[index].storage_tier:
+                from natsfleet.jetstream_node.api.handlers.tiered_restores import estimate_local_bytes  # Lazy import.
+
+                size = estimate_local_bytes(configs[index], size, object_bytes=self._settings.tier_object_bytes)
             plans[index] = StreamPlan(staging=rehearsal.stage(configs[index], size))
 
         def activate(index: int) -> None:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from natsfleet.monitor.console.pages.context import Context, server_cell
 from natsfleet.monitor.console.pages.layout import PAGE_ROWS, Cell, Column, Page, Table, Value, link
 from natsfleet.monitor.console.pages.streams import jetstream_nodes, list_streams
+from natsfleet.monitor.console.pages.tiers import build_tier_tables
 from natsfleet.monitor.console.pages.unknown import UNKNOWN
 from natsfleet.monitor.system.client import ServerRef
 from natsfleet.monitor.system.jsz import AccountUsage, Jsz
@@ -49,8 +50,9 @@ async def storage(context: Context) -> Page:
     ]
     columns = [Column("Stream"), Column("Account"), Column("Storage"), Column("Replicas", is_number=True)]
     more = Cell("All streams by size", link("streams", account=account, sort="bytes"))
+    reports = [report for report in context.seen.jetstream if server in ("", report.name)]
     sections = [
-        *([] if context.is_tenant else [_server_table(context, usage)]),
+        *([] if context.is_tenant else [_server_table(context, usage), *build_tier_tables(reports)]),
         _account_table(context, usage),
         Table(
             "Largest streams",

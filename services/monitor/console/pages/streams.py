@@ -32,13 +32,14 @@ from natsfleet.monitor.console.pages.layout import (
     link,
 )
 from natsfleet.monitor.console.pages.sites import describe_absent_sites
+from natsfleet.monitor.console.pages.tiers import build_tier_facts
 from natsfleet.monitor.console.pages.unknown import UNKNOWN
 from natsfleet.monitor.console.settings import Kind
 from natsfleet.monitor.console.trends.followed import Target
 from natsfleet.monitor.system.client import ServerRef
 from natsfleet.shared.problems.formatting import format_bytes, format_count
 from natsfleet.shared.problems.stall import explain_stall
-from natsfleet.shared.system.reports import JetStreamReport
+from natsfleet.shared.system.reports import JetStreamReport, StreamName
 from natsfleet.shared.system.stream_lists import (
     ConsumerOrder,
     ConsumerRow,
@@ -218,6 +219,7 @@ async def stream(context: Context) -> Page:
     sections = [
         *context.problems(lambda problem: (problem.account, problem.stream) == (account, name)),
         Facts("State", facts),
+        *build_tier_facts(context, StreamName(account, name)),
         *charts.build_trends(context, samples, *charts.STREAM),
         *(catch_up_table(group) for group in groups if group.catching_up),
         *_origin_tables(context, account, detail),

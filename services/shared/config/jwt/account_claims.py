@@ -8,6 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from natsfleet.shared.config.account_hashes import (
     AccountHashError,
     AccountNames,
@@ -49,12 +51,15 @@ from natsfleet.shared.identity.nkeys import KeyKind, is_public
 from natsfleet.shared.identity.permissions import UNLIMITED
 from natsfleet.shared.identity.user_limits import get_limit, parse_permission_claims
 from natsfleet.shared.subjects.transform import find_mapping_error, number_wildcards
+from natsfleet.shared.wire.jetstream_values import TIER_NAME, TIER_NAME_RULE
 from natsfleet.shared.wire.quote import quote
 
 _NAMESPACE: Final = "natsfleet:"
 _PREFIXES: Final = (f"{_NAMESPACE}max-", f"{_NAMESPACE}user-max-")
 _MODE_PREFIX: Final = f"{_NAMESPACE}over-rate:"
-_NUMBER: Final = re.compile(r"[0-9]{1,18}(?:[kmg](?:b|i|ib)?)?")
+_TIER_PREFIX: Final = f"{_NAMESPACE}tier:"
+_TIER_LIMIT_PREFIX: Final = f"{_NAMESPACE}tier-limit:"
+_NUMBER: Final = re.compile(r"[0-9]{1,18}(?:[kmgtp](?:b|i|ib)?)?")
 _RATE_FIELDS: Final = {"max-msgs-per-sec": "rates.msgs_per_s", "max-bytes-per-sec": "rates.bytes_per_s"}
 _USER_FIELDS: Final = {**_RATE_FIELDS, "max-connections": "max_connections"}
 _ACCOUNT_FIELDS: Final = _RATE_FIELDS | {f"user-{name}": f"per_user.{field}" for name, field in _USER_FIELDS.items()}
@@ -98,6 +103,26 @@ def _read_tags(tags: Iterable[str], known: Mapping[str, str]) -> Fields:
     return fields
 
 
+def _with_storage_tiers(limits: AccountJetStream, tags: Iterable[str]) -> AccountJetStream:
+    """Add the storage tiers and their limit from an account's tags. Raise ClaimsRuleError for a malformed one."""
+    names = set[str]()
+    limit = None
+    for tag in map(str.lower, tags):
+        if tag.startswith(_TIER_PREFIX):
+            name = tag.removeprefix(_TIER_PREFIX)
+            if not TIER_NAME.fullmatch(name):
+                raise ClaimsRuleError(f"tag {quote(tag)} must end in the name of a tier, which {TIER_NAME_RULE}")
+            names.add(name)
+        elif tag.startswith(_TIER_LIMIT_PREFIX):
+            size = _parse_number(tag.removeprefix(_TIER_LIMIT_PREFIX))
+            if size is None:
+                raise ClaimsRuleError(f"tag {quote(tag)} must end in a size such as 500gb")
+            if limit not in (None, size):
+                raise ClaimsRuleError(f"tag {quote(tag)} contradicts another tier-limit tag; remove one of them")
+            limit = size
+    return replace(limits, storage_tiers=tuple(sorted(names)), max_tiered_bytes=limit)
+
+
 def _parse_number(text: str) -> int | None:
     try:
         return parse_integer(text) if _NUMBER.fullmatch(text) else None
@@ -127,13 +152,13 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
         max_payload_bytes=get_limit(limits, "payload"),
         max_leafnodes=get_limit(limits, "leaf"),
     )
+    tiers = get_claim(limits, "tiered_limits", dict)
+    jetstream = _tiered_jetstream(tiers) if tiers else _jetstream(limits)
     return AccountOptions(
         name=claims.subject,
         limits=with_tagged_limits(claimed, claims.tags),
         trace=_trace(get_claim(nats, "trace", dict)),
-        jetstream=_tiered_jetstream(tiers)
-        if (tiers := get_claim(limits, "tiered_limits", dict))
-        else _jetstream(limits),
+        jetstream=jetstream and _with_storage_tiers(jetstream, claims.tags),
         mappings=mappings,
         stream_exports=tuple(export for export in exports if isinstance(export, StreamExport)),
         service_exports=tuple(export for export in exports if isinstance(export, ServiceExport)),

@@ -1,6 +1,6 @@
 """Account options: limits, users, subject mappings, imports, exports and JWT claims."""
 
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 from msgspec import Struct
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     )
     from natsfleet.shared.identity.claim_rules import Revocations
     from natsfleet.shared.identity.permissions import Permissions
+
+ALL_TIERS: Final = "*"
 
 
 class MappingDestination(Struct, frozen=True, kw_only=True):
@@ -64,6 +66,10 @@ class AccountJetStream(Struct, frozen=True, kw_only=True):
     ] = -1
     max_bytes_required: Annotated[bool, Option("max_bytes_required max_stream_bytes max_bytes", "boolean")] = False
     tiers: Annotated["tuple[JetStreamTier, ...]", Derived()] = ()
+    storage_tiers: Annotated[tuple[str, ...], Option("tiers", "tiers.parse_account_tiers")] = ()
+    """The names from `fleet { tiers }` that its streams may use, or `ALL_TIERS`."""
+    max_tiered_bytes: Annotated[int | None, Option("max_tiered", "jetstream.parse_whole_size")] = None
+    """The limit on its bytes in all storage tiers. None stands for its limit on file storage."""
 
 
 class JetStreamTier(Struct, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ from msgspec import Struct
 from natsfleet.shared.config.options.authorization import AuthorizationOptions
 from natsfleet.shared.config.options.fields import Derived, Group, Logged, Option, Reload, Restart
 from natsfleet.shared.config.options.operators import OperatorOptions
-from natsfleet.shared.config.units import SECOND
+from natsfleet.shared.config.units import MINUTE, SECOND
 from natsfleet.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from natsfleet.shared.config.options.leafnodes import LeafnodesOptions
     from natsfleet.shared.config.options.listeners import MqttOptions, WebsocketOptions
     from natsfleet.shared.config.options.operators import AccountServerOptions
+    from natsfleet.shared.config.options.tiers import TierOptions
     from natsfleet.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
 
 METRICS_OBJECTS_MAX: Final = 256
@@ -235,6 +236,15 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     local_reads: Annotated[bool, Option("local_reads", "boolean", Restart())] = False
     """Replicas [answer gets from their own copy](docs/howto/choose-guarantees.md#read-from-the-local-replica),
     unless a stream chooses otherwise."""
+    tiers: Annotated["tuple[TierOptions, ...]", Option("tiers", "tiers.parse_tiers", Reload.OWN_RULE)] = ()
+    """The buckets and directories that [keep the older messages of streams](docs/reference/tiers.md), by name. A
+    reload cannot remove one, or change its `url`."""
+    tier_object_bytes: Annotated[int, Option("tier_object_bytes", "tiers.parse_object_size", Reload.SILENT)] = 16 << 20
+    """The size of the messages in one object of a tier."""
+    tier_upload_delay_ns: Annotated[int, Option("tier_upload_delay", "tiers.parse_delay", Reload.SILENT)] = 10 * MINUTE
+    """How long messages that are due for a tier wait for enough others to fill an object."""
+    tier_delete_delay_ns: Annotated[int, Option("tier_delete_delay", "tiers.parse_delay", Reload.SILENT)] = MINUTE
+    """How long an object that has no messages left is kept for replicas that lag. A secure delete does not wait."""
     streams: Annotated[
         "tuple[StreamDeclaration, ...]", Option("streams", "declarations.parse_streams", Reload.SILENT)
     ] = ()

@@ -126,6 +126,10 @@ def _check_blocks(old: Options, new: Options) -> None:
         from natsfleet.shared.config.reload.leafnodes import check_leafnodes_reload
 
         check_leafnodes_reload(old.leafnodes, new.leafnodes)
+    if old.fleet.tiers != new.fleet.tiers:
+        from natsfleet.shared.config.reload.tiers import check_tiers_reload
+
+        check_tiers_reload(old.fleet.tiers, new.fleet.tiers)
 
 
 def _check_cluster(old: ClusterOptions | None, options: Options) -> None:
@@ -359,6 +363,8 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         yield "Reloaded: fleet account_server"
     if old.fleet.http_api != new.fleet.http_api:
         yield "Reloaded: fleet http_api"
+    if old.fleet.tiers != new.fleet.tiers:
+        yield "Reloaded: fleet tiers"
     for change in changes.take_rest():
         yield change.format_line()
     yield from _proxy_lines(_trusted_proxies(old), _trusted_proxies(new))

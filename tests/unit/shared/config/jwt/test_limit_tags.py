@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from natsfleet.shared.config.jwt.account_claims import tagged_user_usage, with_tagged_limits
+from natsfleet.shared.config.jwt.account_claims import build_account_options, tagged_user_usage, with_tagged_limits
 from natsfleet.shared.config.options.accounts import AccountLimits
 from natsfleet.shared.config.options.authorization import Rates, UserUsage
 from natsfleet.shared.identity.errors import ClaimsError
+from natsfleet.shared.identity.jwt_validation import verify_jwt
+from tests.kit.jwts import Issuer, account_jwt
 
 
 def test_account_tags_set_its_own_limits_and_those_of_each_user():
@@ -34,3 +36,17 @@ def test_unknown_and_contradictory_tags_are_refused():
         with_tagged_limits(AccountLimits(), ["natsfleet:max-connections:5"])
     with pytest.raises(ClaimsError, match="contradicts another max-connections tag"):
         tagged_user_usage(["natsfleet:max-connections:5", "natsfleet:max-connections:6"])
+
+
+def read_jetstream(*tags):
+    jwt = account_jwt(Issuer("account"), Issuer("operator"), limits={"disk_storage": 5}, tags=list(tags))
+    return build_account_options(verify_jwt(jwt, "account"), jwt=jwt).jetstream
+
+
+def test_account_has_only_the_storage_tiers_in_its_tags():
+    assert (read_jetstream().storage_tiers, read_jetstream().max_tiered_bytes) == ((), None)
+    limits = read_jetstream("natsfleet:tier:cold", "natsfleet:tier:archive", "natsfleet:tier-limit:2TB")
+    assert (limits.storage_tiers, limits.max_tiered_bytes) == (("archive", "cold"), 2 << 40)
+    for tags in (["tier:*"], ["tier-limit:much"], ["tier-limit:1", "tier-limit:2"]):
+        with pytest.raises(ClaimsError, match='tag "natsfleet:tier'):
+            read_jetstream(*(f"natsfleet:{tag}" for tag in tags))

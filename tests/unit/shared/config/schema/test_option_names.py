@@ -49,6 +49,7 @@ SUPPORTED: dict[str, Mapping[str, Rule]] = {
     "mqtt": listeners._MQTT_RULES,
 }
 NATSFLEET_ONLY = {
+    "account jetstream": {"tiers", "max_tiered"},
     "top level": {"fleet", "max_connect_line"},
     "gateway": {"ping_interval", "ping_max"},
     "websocket": {"proxy_protocol"},

@@ -1,11 +1,10 @@
-"""A backup's objects in an S3 bucket."""
+"""Objects in an S3 bucket."""
 
 from __future__ import annotations
 
 import os
-import random
 import re
-import time
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
@@ -15,11 +14,10 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
 
-from natsfleet.shared.client.errors import CommandError
+from natsfleet.shared.object_storage.aws_settings import AwsChoices, AwsSettings, Keys
+from natsfleet.shared.object_storage.storage import Failure, Listed, StorageError
+from natsfleet.shared.wire.s3_locations import S3Location
 from natsfleet.shared.wire.text_files import decode_trimmed_lines
-from natsfleet.tools.backup.aws_settings import AwsSettings, CredentialsError, Keys, UnreachableError
-from natsfleet.tools.backup.storage import Listed, OutageError
-from natsfleet.tools.command import STOPPING, progress
 
 if TYPE_CHECKING:
     from obstore.store import ClientConfig, S3Config, S3Credential
@@ -29,9 +27,6 @@ T = TypeVar("T")
 CONNECT_TIMEOUT: Final = timedelta(seconds=5)
 REQUEST_TIMEOUT: Final = timedelta(minutes=5)
 STALL_TIMEOUT: Final = timedelta(minutes=2)
-RETRY_FOR_S: Final = 180.0
-PAUSE_S_MIN: Final = 0.5
-PAUSE_S_MAX: Final = 15.0
 LIBRARY_RETRIES: Final = 4
 """The library repeats a single request at once, such as one page of a long list. It never waits for long."""
 KEYS_CACHED_FOR: Final = timedelta(seconds=30)
@@ -39,14 +34,16 @@ KEYS_CACHED_FOR: Final = timedelta(seconds=30)
 _RESOLVED_VARIABLE: Final = re.compile(
     r"AWS_(ACCESS_KEY_ID|SECRET_ACCESS_KEY|SESSION_TOKEN|WEB_IDENTITY_TOKEN_FILE|ROLE_\w+|(DEFAULT_)?REGION|ENDPOINT_URL\w*)"
 )
-_LOCATION: Final = re.compile(r"s3://(?P<bucket>[A-Za-z0-9._-]+)(?:/(?P<prefix>.*))?")
 _S3_ERROR: Final = re.compile(r"<Code>(.*?)</Code>(?:.*?<Message>(.*?)</Message>)?", re.DOTALL)
 _STATUS: Final = re.compile(r"non-2xx status code: (\d{3})")
 _CONNECT_ERROR: Final = re.compile(r'(?:message|error): "(.+)"|(InvalidCertificate)\(\s*(\w+)')
 _NETWORK_ERROR: Final = re.compile(r"HTTP error|error sending request|response body|timed out")
 _QUERY: Final = re.compile(r"\?\S+")
-_TRANSIENT_STATUSES: Final = ("408", "429", "500", "502", "503", "504")
+_THROTTLED_CODES: Final = ("SlowDown", "TooManyRequests", "RequestLimitExceeded")
+_TRANSIENT_STATUSES: Final = ("408", "500", "502", "503", "504")
 _TRANSIENT_CODES: Final = ("RequestTimeout", "BadDigest", "IncompleteBody", "OperationAborted", "IDPCommunicationError")
+_ENVIRONMENT_LOCK: Final = threading.Lock()
+"""Opening a storage changes the process's variables for a moment."""
 
 
 @contextmanager
@@ -63,20 +60,18 @@ def _hide_variables() -> Iterator[None]:
 
 
 class S3Storage:
-    """Keeps the objects below the prefix of `s3://BUCKET/PREFIX`."""
+    """Keeps the objects below the prefix of a location. Several threads may use it. It raises only StorageError."""
 
-    def __init__(self, location: str, *, allows_instance_role: bool) -> None:
-        if (parts := _LOCATION.fullmatch(location)) is None:
-            raise CommandError("an S3 location is s3://BUCKET or s3://BUCKET/PREFIX, without credentials or a port")
+    def __init__(self, location: S3Location, choices: AwsChoices, *, warn: Callable[[str], None]) -> None:
         self._location = location
         self._secrets: set[str] = set()
-        self._has_answered = self._has_given_up = False
-        self._settings = AwsSettings(allows_instance_role=allows_instance_role)
         self._keys: Keys
-        self._store = self._call(lambda: self._open(parts["bucket"], (parts["prefix"] or "").strip("/")))
-        self._has_answered = False
+        with _ENVIRONMENT_LOCK:
+            self._settings = AwsSettings(choices, warn=warn)
+            with self._explain_errors():
+                self._store = self._open()
 
-    def _open(self, bucket: str, prefix: str) -> S3Store:
+    def _open(self) -> S3Store:
         settings = self._settings
         options = {"region": settings.region, "endpoint": settings.endpoint}
         options["checksum_algorithm"] = "SHA256" if settings.sends_checksums else ""  # Object Lock demands one
@@ -91,8 +86,8 @@ class S3Storage:
         config = {"disable_bulk_delete": True, **{name: value for name, value in options.items() if value}}
         with _hide_variables():
             return S3Store(
-                bucket,
-                prefix=prefix or None,
+                self._location.bucket,
+                prefix=self._location.prefix or None,
                 config=cast("S3Config", config),
                 client_options=client,
                 retry_config={"max_retries": LIBRARY_RETRIES, "retry_timeout": CONNECT_TIMEOUT},
@@ -115,18 +110,32 @@ class S3Storage:
         }
 
     def __str__(self) -> str:
-        return self._location
+        return str(self._location)
 
     def get(self, name: str) -> bytes | None:
-        def get() -> bytes | None:
+        return self._read(lambda: bytes(self._store.get(name).bytes()))
+
+    def get_range(self, name: str, *, offset: int, size: int) -> bytes | None:
+        def get_range() -> bytes:
             try:
-                return bytes(self._store.get(name).bytes())
+                return bytes(self._store.get_range(name, start=offset, length=size))
+            except BaseError as error:
+                if (status := _STATUS.search(str(error))) and status[1] == "416":  # The object ends before the offset.
+                    return b""
+                raise
+
+        return self._read(get_range)
+
+    def _read(self, request: Callable[[], bytes]) -> bytes | None:
+        def read() -> bytes | None:
+            try:
+                return request()
             except FileNotFoundError as error:
                 if "NoSuchBucket" in str(error):
                     raise
                 return None
 
-        return self._call(get)
+        return self._call(read)
 
     def put(self, name: str, data: bytes) -> None:
         # A killed multipart upload would leave hidden parts.
@@ -143,38 +152,26 @@ class S3Storage:
         found = self._call(lambda: self._store.list(folder).collect())
         return {each["path"]: Listed(each["size"], each["last_modified"].timestamp()) for each in found}
 
-    def _call(self, request: Callable[[], T]) -> T:
-        """Repeat a request that fails for a passing reason, with growing pauses. Every request is idempotent."""
-        deadline_s, pause_s = time.monotonic() + RETRY_FOR_S, PAUSE_S_MIN
-        while True:
-            try:
-                self._renew_keys()
-                result = request()
-            except CredentialsError as error:
-                cause, is_transient = f"{self._location}: {error}", error.is_transient
-            except UnreachableError as error:
-                cause, is_transient = f"{self._location}: {error}", self._has_answered
-            except (BaseError, OSError, ValueError) as error:
-                cause, is_transient = f"{self._location}: {self._explain(str(error))}", self._is_transient(str(error))
-            else:
-                self._has_answered = True
-                return result
-            if not is_transient:
-                raise CommandError(cause)
-            if pause_s == PAUSE_S_MIN and not self._has_given_up:
-                progress(f"  warning: {cause}; trying again for up to {RETRY_FOR_S:.0f} s")
-            left_s = max(deadline_s - time.monotonic(), 0)
-            if self._has_given_up or left_s <= 0 or STOPPING.wait(min(random.uniform(pause_s / 2, pause_s), left_s)):
-                self._has_given_up = True  # what remains is the clean-up, which must not take as long again
-                raise OutageError(cause)
-            pause_s = min(2 * pause_s, PAUSE_S_MAX)
+    def list_folders(self, folder: str) -> set[str]:
+        found = self._call(lambda: self._store.list_with_delimiter(folder))
+        return {prefix.rstrip("/").rpartition("/")[2] for prefix in found["common_prefixes"]}
 
-    def _is_transient(self, text: str) -> bool:
-        """A server that has never answered is more likely misnamed than down."""
-        if status := _STATUS.search(text):
-            code = found[1] if (found := _S3_ERROR.search(text)) else ""
-            return status[1] in _TRANSIENT_STATUSES or code in _TRANSIENT_CODES
-        return self._has_answered and bool(_NETWORK_ERROR.search(text))
+    def remove_folder(self, folder: str) -> None:
+        """A bucket has no empty folders."""
+
+    def _call(self, request: Callable[[], T]) -> T:
+        with self._explain_errors():
+            self._renew_keys()
+            return request()
+
+    @contextmanager
+    def _explain_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except StorageError as error:
+            raise StorageError(f"{self}: {error}", error.failure) from None
+        except (BaseError, OSError, ValueError) as error:
+            raise StorageError(f"{self}: {self._explain(str(error))}", _classify(str(error))) from None
 
     def _explain(self, text: str) -> str:
         """Return the cause of a failure. The library's text has the whole response and URL, which can repeat a token."""
@@ -186,3 +183,13 @@ class S3Storage:
         for secret in tuple(self._secrets):
             cause = cause.replace(secret, "[REDACTED]")
         return cause
+
+
+def _classify(text: str) -> Failure:
+    status = _STATUS.search(text)
+    if status is None:
+        return "unreachable" if _NETWORK_ERROR.search(text) else "lasting"
+    code = found[1] if (found := _S3_ERROR.search(text)) else ""
+    if status[1] == "429" or code in _THROTTLED_CODES:
+        return "throttled"
+    return "passing" if status[1] in _TRANSIENT_STATUSES or code in _TRANSIENT_CODES else "lasting"

@@ -1,0 +1,1 @@
+"""Tiered streams on real servers."""
