@@ -275,7 +275,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         context=None if settings.standalone else context,
     )
     rpc_server = RpcServer(
-        RpcHandlers(registry, store, meta, info_builder, lifecycle.consumer_index, swaps, settings.directory),
+        RpcHandlers(registry, store, meta, info_builder, lifecycle.consumer_index, swaps, settings),
         leaders,
         meta,
         reconciler,

@@ -21,6 +21,7 @@ from natsfleet.monitor.web.site import Site
 from natsfleet.shared.config.options.node import Options, OtlpOptions
 from natsfleet.shared.linux.process import schedule_batch
 from natsfleet.shared.linux.usage import node_usage
+from natsfleet.shared.net.certificate_time import hear_https_time
 from natsfleet.shared.net.https import ServerContexts
 from natsfleet.shared.net.web_server import WebServer, build_uvicorn_config
 from natsfleet.shared.process.asyncio_control import serve_control
@@ -35,7 +36,7 @@ from natsfleet.shared.process.usage_reports import report_usage
 from natsfleet.shared.role_link.dialer import LinkDialer
 from natsfleet.shared.telemetry.boundary import Boundary, report_internal_error
 from natsfleet.shared.telemetry.log import Logger
-from natsfleet.shared.wire.internal_subjects import ROLE_USAGE, TRACES
+from natsfleet.shared.wire.internal_subjects import CLUSTER_TIME, ROLE_USAGE, TRACES
 
 NICENESS: Final = 5
 """Monitoring runs at a lower CPU priority than client traffic."""
@@ -165,6 +166,7 @@ async def _export_spans(options: OtlpOptions, router: RouterConnection, log: Log
             log.warn(f"Cannot export all spans to {options.endpoint}: {text}")
 
     router.link.subscribe(TRACES, export)
+    router.link.subscribe(CLUSTER_TIME, hear_https_time)
     try:
         while True:
             await asyncio.sleep(1)

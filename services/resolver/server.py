@@ -21,6 +21,7 @@ from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.config.options.operators import ResolverDirectory
 from natsfleet.shared.files.jwt_store import decode_jwt
 from natsfleet.shared.identity.nkeys import KeyKind, is_public
+from natsfleet.shared.net.certificate_time import hear_https_time
 from natsfleet.shared.process.control import (
     AccountLookupDone,
     CatchUp,
@@ -48,7 +49,13 @@ from natsfleet.shared.system.server_info import ServerBlock, server_info
 from natsfleet.shared.telemetry.boundary import DESCRIPTION, Boundary
 from natsfleet.shared.telemetry.log import Logger
 from natsfleet.shared.wire.client_protocol import Message
-from natsfleet.shared.wire.internal_subjects import CLUSTER_PREFIX, INTERNAL_ERRORS, LONG_STEPS, ROLE_USAGE
+from natsfleet.shared.wire.internal_subjects import (
+    CLUSTER_PREFIX,
+    CLUSTER_TIME,
+    INTERNAL_ERRORS,
+    LONG_STEPS,
+    ROLE_USAGE,
+)
 from natsfleet.shared.wire.quote import quote
 
 if TYPE_CHECKING:
@@ -84,6 +91,8 @@ class Resolver:
         self._inbox = f"_INBOX.{random.randbytes(11).hex()}"
         operators = plan.options.operators
         subjects = (*select_profile(operators).subjects, (self._inbox, ""), (f"{self._inbox}.*", ""))
+        if operators.url:
+            subjects += ((CLUSTER_TIME, ""),)
         self._pack_subjects = [_PACK]
         if store.is_full and plan.options.gateway is not None and plan.options.gateway.name:
             subjects += ((_PACK_OF_EACH_CLUSTER, f"cluster-{plan.options.gateway.name}"),)
@@ -352,6 +361,9 @@ class Resolver:
         if self._peer_lookups.on_message(message):
             return None
         subject, body = message.subject, message.payload
+        if subject == CLUSTER_TIME:
+            hear_https_time(body)
+            return None
         match subject.split("."):
             case [_, _, "CLAIMS", "UPDATE"]:
                 return self._handler.update(decode_jwt(body))

@@ -21,7 +21,7 @@ from natsfleet.router.lifecycle.live_config import LiveConfig
 from natsfleet.router.lifecycle.shutdown import close_clients, evict_clients, flush_servers
 from natsfleet.router.listeners.client_listeners import ClientListeners
 from natsfleet.router.listeners.client_setup import ClientSetup
-from natsfleet.router.listeners.low_memory import limit_clients_by_memory
+from natsfleet.router.listeners.low_memory import LowMemoryLimits
 from natsfleet.router.ocsp.service import OcspService
 from natsfleet.router.pinned_certificates import close_unpinned
 from natsfleet.router.role_links.node_roles import NodeRoles
@@ -54,6 +54,7 @@ from natsfleet.shared.process.control import (
 from natsfleet.shared.process.control_task import SupervisorCommand, run_control
 from natsfleet.shared.process.role_plan import LEAF_LISTENER, MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, RolePlan
 from natsfleet.shared.process.stall_detector import StallDetector
+from natsfleet.shared.wire.internal_subjects import CLUSTER_TIME
 
 if TYPE_CHECKING:
     from natsfleet.router.auth.issuers.service import PreparedIssuer
@@ -90,6 +91,10 @@ def _prepare_issuers(options: Options) -> list[PreparedIssuer]:
     from natsfleet.router.auth.issuers.service import prepare_issuers  # Lazy import: it loads PyJWT and httpx.
 
     return prepare_issuers(options)
+
+
+def _has_peers(options: Options) -> bool:
+    return enabled_cluster(options) is not None or options.gateway is not None
 
 
 class Router:
@@ -212,7 +217,9 @@ class Router:
             self._start_mqtt()
         detector = StallDetector(self._core.log, self._channel, count=self._system.monitoring.long_steps.count_own)
         nursery.start_soon(detector.run, options.fleet.long_step_ns, name="stall detector")
-        nursery.start_soon(limit_clients_by_memory, self._core, self._client_setup, self._plan.node_pid, name="memory")
+        peers = self._system.peers if _has_peers(options) else None
+        limits = LowMemoryLimits(self._core, self._client_setup, peers, self._plan.node_pid)
+        nursery.start_soon(limits.run, name="memory")
         nursery.start_soon(self._dispatcher.run, name="events")
         nursery.start_soon(self._start_listeners, handshakers)
         if self._channel is not None:
@@ -233,11 +240,10 @@ class Router:
     def _follow_cluster_time(self) -> None:
         """Credentials and certificates expire by the cluster's time if this node's clock is behind."""
         options = self._config.options
-        if self._core.logins.expiries is None and not list_tls_blocks(options):
+        if self._core.logins.expiries is None and not list_tls_blocks(options) and options.fleet.otlp is None:
             return
-        self._roles.follow_cluster_time(self._check_expiries)
-        has_peers = enabled_cluster(options) is not None or options.gateway is not None
-        if has_peers and self._plan.router_number == 1 and not self._compares_clocks:
+        self._roles.follow_cluster_time(self._on_overruled)
+        if _has_peers(options) and self._plan.router_number == 1 and not self._compares_clocks:
             from natsfleet.router.system.peer_clocks import PeerClocks  # Lazy import: a single node has no peers.
 
             self._compares_clocks = True
@@ -245,7 +251,9 @@ class Router:
             on_time = self._roles.hear_cluster_time if options.jetstream is None else None
             self._nursery.start_soon(PeerClocks(self._system.peers, name=name, on_time=on_time).run, name="clocks")
 
-    def _check_expiries(self) -> None:
+    def _on_overruled(self, time_ns: int) -> None:
+        if self._plan.router_number == 1:
+            self._system.peers.send(CLUSTER_TIME, b"%d" % time_ns, reply="")
         if (expiries := self._core.logins.expiries) is not None:
             expiries.on_earlier_deadline()
 

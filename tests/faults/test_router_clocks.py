@@ -11,12 +11,14 @@ import pytest
 import trio
 
 from tests.conformance.auth.test_jwt_users import USER, connect_as, expect_rejected
+from tests.conformance.tls.test_resolver_tls import https_account_server
 from tests.kit.certificates import VALIDITY
 from tests.kit.console import until_problem
 from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import RECOVERY_S, ClusterSettings, JetStreamCluster
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
 from tests.kit.mqtt import mqtt_block, mqtt_config, mqtt_port
+from tests.kit.pki import CA, LOOPBACK, issue
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server
 from tests.kit.wall_clocks import WallClock
@@ -165,3 +167,37 @@ async def test_node_without_jetstream_expires_jwts_and_certificates_by_the_time_
     async with httpx.AsyncClient(verify=context, headers={"Authorization": "Bearer token"}) as caller:
         response = await caller.post(f"https://{api_address}/v1/subjects/a")
     assert "the client certificate has expired" in response.text
+
+
+async def test_url_resolver_rejects_a_server_whose_ca_has_expired_by_the_time_of_the_cluster(fleet, tmp_path):
+    routes = fleet.addresses("n1", "n2", "n3")
+    urls = ", ".join(f'"nats://{address}"' for address in routes.values())
+    own = issue("web", LOOPBACK, issuer=issue("root", CA), days=(-2, 30))
+    async with https_account_server(own, issue("client", CA, days=(-2, 30)), tmp_path) as (web, resolver):
+
+        def start(name, config, *, ahead_s):
+            clock = WallClock(fleet.folder / name)
+            clock.set_offset(ahead_s)
+            cluster = f'cluster {{ name: C, listen: "{routes[name]}", routes: [{urls}] }}'
+            fleet.start(name, f"{config}\n{cluster}", more_environment=clock.environment())
+
+        async def is_rejected():
+            web.requested_paths.clear()
+            account = Issuer("account")
+            async with raw_client(fleet["n1"]) as client:
+                await client.send_connect(jwt=user_jwt(USER, account))
+                await client.next_item()
+            return "expired by the cluster's time" in fleet["n1"].log_text()
+
+        system = Issuer("account")
+        operator = Issuer("operator")
+        system_jwt = account_jwt(system, operator)
+        web.put(system, system_jwt)
+        trust = operator_config(operator, system_account=system.public)
+        start("n1", trust + resolver[resolver.index("resolver: ") :], ahead_s=0)
+        await eventually(lambda: "Server is ready" in fleet["n1"].log_text(), within_s=RECOVERY_S)
+        for name in ("n2", "n3"):
+            config = trust + resolver_preload_config({system: system_jwt})
+            start(name, config, ahead_s=10 * DAY_S)
+        await eventually(is_rejected, within_s=RECOVERY_S, poll_s=0.5)
+        assert not web.requested_paths

@@ -209,6 +209,29 @@ async def test_copy_does_not_get_ahead_of_an_origin_that_is_still_copying(pair):
     assert (await new.state("B"))["messages"] <= (await new.state("A"))["messages"]
 
 
+async def test_way_back_lets_no_copy_get_ahead_of_an_origin_that_is_still_copying(pair):
+    old, new, migrate = pair
+    await migrate.run("--ack-wait=0")
+    await new.create_stream("A", sources=[{"name": "S"}])
+    await new.create_stream("JOBS", sources=[{"name": "S"}], retention="workqueue")
+    for reader, origin in (("B", "A"), ("WORK", "JOBS")):
+        await new.create_stream(reader, sources=[{"name": origin}])
+        await new.wait_for_messages(reader, 1)
+
+    async def publish():
+        while True:
+            await new.publish("s")
+            await pace(0.002, why="a steady flow, with several messages during the cut-over")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(publish)
+        await migrate.run("--back", "--stream=A", "--stream=B", "--ack-wait=0")
+        refused = await migrate.run("--back", "--stream=JOBS", "--stream=WORK", "--ack-wait=0", fails=True)
+        nursery.cancel_scope.cancel()
+    assert (await old.state("B"))["messages"] <= (await old.state("A"))["messages"]
+    assert "stream JOBS still gains messages, which WORK would get twice" in refused.text
+
+
 async def test_stream_does_not_move_without_the_work_queue_that_it_empties(pair):
     old, new, migrate = pair
     await old.create_stream("JOBS", retention="workqueue")

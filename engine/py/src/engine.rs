@@ -209,6 +209,11 @@ impl ForwardingEngine {
         self.submit(move |engine, _| engine.limit_clients(count, error));
     }
 
+    /// Begins or ends the limit under which each client and leafnode can add only a few more subscriptions.
+    fn limit_subscriptions(&self, is_limited: bool) {
+        self.submit(move |engine, _| engine.limit_subscriptions(is_limited));
+    }
+
     /// Pings a server whose round trip time is unknown. Its PONG follows all the interest that it had at the start.
     fn measure_rtt(&self, cid: u64) {
         self.submit(move |engine, now_ns| engine.measure_rtt(cid, now_ns));

@@ -11,6 +11,7 @@ from typing import Any, Final
 import trio
 from msgspec.structs import asdict
 
+from natsfleet.jetstream_node.backup.consumers import CreateStep
 from natsfleet.jetstream_node.backup.loader import load_batch
 from natsfleet.jetstream_node.consumers.index import ComingLimits, ConsumerIndex
 from natsfleet.jetstream_node.replicas.stream_info import EMPTY_STATE, InfoBuilder
@@ -22,7 +23,9 @@ from natsfleet.jetstream_node.schema.info import StreamInfo
 from natsfleet.jetstream_node.storage.directory import find_quarantined_copy
 from natsfleet.jetstream_node.storage.meta_store import MetaStore
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
+from natsfleet.jetstream_node.streams.capacity import Capacity
 from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
+from natsfleet.jetstream_node.streams.settings import NodeSettings
 from natsfleet.shared.engine import commands, queries
 from natsfleet.shared.engine.operations import (
     ConfirmLeadership,
@@ -60,9 +63,10 @@ class RpcHandlers:
         info_builder: InfoBuilder,
         consumer_index: Callable[[Stream], ConsumerIndex],
         swaps: Swaps,
-        directory: str,
+        settings: NodeSettings,
     ) -> None:
-        self._directory = directory
+        self._directory = settings.directory
+        self._capacity = Capacity(registry, settings)
         self._swaps = swaps
         self._consumer_index = consumer_index
         self._registry = registry
@@ -142,6 +146,8 @@ class RpcHandlers:
                 await self._meta.commit(entry)
                 return messages.Committed(self._meta.machine.applied)
             case messages.RestoreConsumer(step):
+                if isinstance(step, CreateStep):
+                    self._capacity.check_memory_for_consumer(group)
                 await self._store.execute(group, step.to_command())
                 return None
             case messages.MarkEmptied():

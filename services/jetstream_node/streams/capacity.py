@@ -112,9 +112,9 @@ class Capacity:
             if total + size > (self._settings.memory_bytes if in_memory else self._settings.file_bytes):
                 raise ApiError(code)
 
-    def check_memory_for_consumer(self, stream: Stream) -> None:
+    def check_memory_for_consumer(self, group: int) -> None:
         """Raise ApiError if a node that would keep a new consumer is low on memory."""
-        if stream.group in self._settings.low_memory_groups:
+        if group in self._settings.low_memory_groups:
             raise _low_memory_error("a server of this stream is low on memory, so the stream takes no new consumers")
 
     def check_consumer(self, account: Account, stream: Stream, *, replicas: int, counted: int, alike: int) -> None:

@@ -7,6 +7,10 @@ from typing import Final, Generic, TypeVar
 
 from msgspec import Struct
 
+from natsfleet.shared.wire.errors import MAXIMUM_CONNECTIONS_EXCEEDED
+
+LOW_MEMORY: Final = f"{MAXIMUM_CONNECTIONS_EXCEEDED}: the server is low on memory"
+
 Source = TypeVar("Source")
 
 
@@ -100,12 +104,14 @@ class ConnectionCounts:
     first router's total.
     """
 
-    __slots__ = ("local", "remote", "siblings")
+    __slots__ = ("is_low_on_memory", "local", "remote", "siblings")
 
     def __init__(self) -> None:
         self.local: Final = AccountCounts()
         self.siblings: Final = ReportedCounts[int]()
         self.remote: Final = ReportedCounts[str]()
+        self.is_low_on_memory = False
+        """The node has no room for another leafnode, whatever its account has."""
 
     def increment(self, account: str) -> None:
         self.local.add(account, _CLIENT_OPENED)

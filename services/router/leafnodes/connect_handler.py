@@ -17,6 +17,7 @@ from natsfleet.router.auth.errors import MalformedConnectError
 from natsfleet.router.auth.logins import Login
 from natsfleet.router.auth.result import Authorized, Rejected
 from natsfleet.router.auth.usage_limits import has_usage_limits
+from natsfleet.router.connections.counts import LOW_MEMORY
 from natsfleet.router.leafnodes.client_details import describe_pending_leafnode
 from natsfleet.router.leafnodes.duplicates import Duplicates
 from natsfleet.router.leafnodes.handovers import (
@@ -81,6 +82,7 @@ class LeafConnectHandler:
     """Authenticates and registers leafnodes. `cluster` returns the local cluster name."""
 
     __slots__ = (
+        "_counts",
         "_engine",
         "_handovers",
         "_log",
@@ -120,6 +122,7 @@ class LeafConnectHandler:
         self.sites = Sites(core.log)
         self.payload_limits = PayloadLimits(core.engine, self._encode_payload_limit)
         self.cluster = cluster
+        self._counts = core.counts
         self._engine = core.engine
         self._logins = core.logins
         self._log = core.log
@@ -262,6 +265,8 @@ class LeafConnectHandler:
         if 0 <= self.directory.accounts[peer.account].max_leafnodes <= self.registry.count(peer.account):
             text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
             return LeafFailed(text=text, err=text)
+        if self._counts.is_low_on_memory:
+            return LeafFailed(text=LOW_MEMORY, err=LOW_MEMORY)
         self.registry.add(peer)
         return None
 
@@ -373,4 +378,6 @@ class LeafConnectHandler:
         if 0 <= limit <= self.registry.count(authorized.account.name):
             text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
             return reject_leafnode(CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text)
+        if self._counts.is_low_on_memory:
+            return reject_leafnode(CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, LOW_MEMORY)
         return check_leafnode(connect, policy=self.policy, cluster=self.cluster())

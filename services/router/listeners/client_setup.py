@@ -7,12 +7,13 @@ itself (`docs/design/messages.md#connections`).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from msgspec.structs import replace
 
 from natsfleet.router.auth.directory import ListenerKind
 from natsfleet.router.connections.connect_handler import ConnectHandler
+from natsfleet.router.connections.counts import LOW_MEMORY
 from natsfleet.router.connections.history import ClosedConnection, ClosedRing
 from natsfleet.router.connections.info import encode_nonce
 from natsfleet.router.connections.metadata import CONNECTION_TYPES, PendingClient, pending_metadata
@@ -24,8 +25,6 @@ from natsfleet.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
     from natsfleet.shared.net.layered_stream import LayeredStream
-
-LOW_MEMORY: Final = f"{errors.MAXIMUM_CONNECTIONS_EXCEEDED}: the server is low on memory"
 
 
 class Detachable(Protocol):

@@ -49,7 +49,8 @@ class NodeRoles:
         self._joins_nats_server = False
         self.on_api_forwarding: Callable[[], None] = lambda: None
         """Called when JetStream API requests must start being forwarded to nats-server."""
-        self._on_overruled: Callable[[], None] = lambda: None
+        self._on_overruled: Callable[[int], None] = lambda time_ns: None
+        self._is_overruled = False
         self._jetstream: JetStreamLink | None = None
         self._siblings: Siblings | None = None
         self.links = RoleLinks(plan, engine, account=account, log=log)
@@ -140,8 +141,8 @@ class NodeRoles:
         if self._jetstream is not None:
             self._jetstream.report_hub_time(time_ns)
 
-    def follow_cluster_time(self, on_overruled: Callable[[], None]) -> None:
-        """Give the wall clock the cluster's time. `on_overruled` is called regularly while the two differ."""
+    def follow_cluster_time(self, on_overruled: Callable[[int], None]) -> None:
+        """Give the wall clock the cluster's time. `on_overruled` gets it regularly while the two differ, and then 0."""
         self._on_overruled = on_overruled
         if self._jetstream is not None:
             self._jetstream.ask_for_cluster_time()
@@ -150,8 +151,12 @@ class NodeRoles:
         """Take the time with which the cluster overrules this node's clock. It is 0 if the cluster does not."""
         WALL_CLOCK.hear_cluster(time_ns)
         set_certificate_time(time_ns)
-        if time_ns:
-            self._on_overruled()
+        if time_ns or self._is_overruled:
+            from natsfleet.shared.net.certificate_time import set_https_time  # Lazy import: it loads OpenSSL.
+
+            set_https_time(time_ns)
+            self._on_overruled(time_ns)
+        self._is_overruled = time_ns != 0
         if self._siblings is not None and self._plan.router_number == 1:
             self._siblings.announce_cluster_time(time_ns)
 

@@ -357,7 +357,7 @@ class UserClient(Client):
     def _take_refusal(self) -> RefusedError:
         text = self._refusal
         self._refusal = ""
-        if text == errors.MAXIMUM_SUBSCRIPTIONS_EXCEEDED:
+        if text.startswith(errors.MAXIMUM_SUBSCRIPTIONS_EXCEEDED):
             return LimitedError(text)
         if text.startswith("Permissions Violation"):
             return DeniedError(text)

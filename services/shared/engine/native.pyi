@@ -189,6 +189,8 @@ class ForwardingEngine:
         """Sends a protocol line to another server."""
     def limit_clients(self, count: int | None, error: str) -> None:
         """Has the engine's listeners refuse the clients beyond `count` with `error`. None ends that."""
+    def limit_subscriptions(self, is_limited: bool) -> None:
+        """Begins or ends the limit under which each client and leafnode can add only a few more subscriptions."""
     def measure_rtt(self, cid: int) -> None:
         """Pings a server whose round trip time is unknown. Its PONG follows all the interest that it had at the start."""
     def watch_input_lag(self, cid: int) -> None:

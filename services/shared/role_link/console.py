@@ -30,7 +30,7 @@ class Visitor(Struct, frozen=True, kw_only=True):
     tls_version: str = ""
     tls_cipher: str = ""
     certificate_end_s: int = 0
-    """The Unix time at which its client certificate expires, or 0. Only the router knows the cluster's time."""
+    """The Unix time at which the chain of its client certificate expires, or 0. The router compares it with the time."""
     is_api_caller: bool = False
     """It has come to the HTTP API, whose own listener decides who can reach it."""
 

@@ -33,6 +33,9 @@ RATE_DEMAND: Final = f"{CLUSTER_PREFIX}LIMITS.RATES"
 USER_CONNECTIONS: Final = f"{CLUSTER_PREFIX}LIMITS.USERS"
 """Each router's connections of users that have a connection limit."""
 
+LIMIT_SUBSCRIPTIONS: Final = f"{CLUSTER_PREFIX}LIMITS.SUBSCRIPTIONS"
+"""A router that is low on memory asks the others to refuse new subscriptions."""
+
 LIST_USER_CONNECTIONS: Final = f"{USER_CONNECTIONS}.LIST"
 """Asks routers to send all of those connections again."""
 
@@ -68,6 +71,9 @@ JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 
 INTERNAL_ERRORS: Final = f"{NODE_PREFIX}INTERNAL.ERRORS"
 """A role publishes its name here for each of its internal errors, which the first router counts."""
+
+CLUSTER_TIME: Final = f"{NODE_PREFIX}INTERNAL.TIME"
+"""The first router tells the other roles the time with which the cluster overrules the node's clock, and then 0."""
 
 ROLE_USAGE: Final = f"{NODE_PREFIX}INTERNAL.USAGE"
 """A role that runs separately publishes its memory and CPU usage here, which the first router adds to its own."""

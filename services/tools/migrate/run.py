@@ -14,7 +14,7 @@ from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.wire.plurals import counted
 from natsfleet.tools.command import progress
 from natsfleet.tools.migrate import freeze
-from natsfleet.tools.migrate.growing_origins import catch_up_origins
+from natsfleet.tools.migrate.growing_origins import ReturningOrigins, catch_up_origins
 from natsfleet.tools.migrate.journal import StreamRecord
 from natsfleet.tools.migrate.migration import Migration
 from natsfleet.tools.migrate.origins import AccountStreams, check_origins, has_external_origin
@@ -72,9 +72,12 @@ async def cut_over(moves: Sequence[Move], *, ack_wait_s: float) -> None:
             start_s = time.monotonic()
             for move in unfinished:
                 await freeze.stop_publishes(move.source, move.pending)
+            returning = ReturningOrigins([move for move in unfinished if isinstance(move, WayBack)])
+            await returning.save_readers()
             # Origins come first: a message that leaves a work queue meanwhile is then found in the sourcing stream.
             for move in sorted(unfinished, key=lambda move: has_external_origin(move.pending)):
                 await move.finish()
+            await returning.check()
             await catch_up_origins([move for move in unfinished if isinstance(move, Migration)])
         except BaseException as error:
             progress(f"The cut-over failed ({str(error) or 'interrupted'}); resuming the {side}")

@@ -6,7 +6,7 @@ Each frozen original is replaced by a restore of its frozen copy. The markers on
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 import msgspec
 
@@ -36,6 +36,11 @@ class _RestoreResponse(msgspec.Struct, frozen=True):
     deliver_subject: str
 
 
+class _Snapshot(NamedTuple):
+    stream: StreamInfo
+    file: IO[bytes]
+
+
 class WayBack:
     """Moves the streams of one account from `natsfleet` to the `original` server. It is a `cutover.Move`."""
 
@@ -48,6 +53,7 @@ class WayBack:
         self._has_begun = False
         self._names: list[str] = []
         self._layouts: dict[str, JsonObject] = {}
+        self._early_snapshots: dict[str, _Snapshot] = {}
 
     async def prepare(self) -> None:
         """Check that each stream to be replaced is a verified original of this very copy. This changes neither side."""
@@ -106,6 +112,10 @@ class WayBack:
     async def unfreeze(self) -> None:
         await freeze.resume(self.source, self.pending)
 
+    async def save_early(self, name: str) -> None:
+        """Take the snapshot of a stream now, and keep it for `finish`."""
+        self._early_snapshots[name] = await self._save(name)
+
     async def finish(self) -> None:
         # All originals go first, or one that sources from a restored work queue would take its messages.
         for name in reversed(list(self.pending)):
@@ -120,13 +130,18 @@ class WayBack:
             if verdict["problem"]:
                 raise CommandError(f"verification failed for {name}")
 
-    async def _transfer(self, name: str, record: StreamRecord) -> None:
+    async def _save(self, name: str) -> _Snapshot:
         for reader in await self.source.names(f"CONSUMER.NAMES.{name}"):
             if reader.startswith(READER_PREFIX):  # left by a run that was killed while it verified
                 await self.source.delete_consumer(name, reader)
         stream = await self.source.stream(name)
-        with open_spool() as saved, open_spool() as rewritten:
-            record.at_cutover = (await save_snapshot(self.source, stream, saved, consumers=True)).state
+        file = open_spool()
+        self.pending[name].at_cutover = (await save_snapshot(self.source, stream, file, consumers=True)).state
+        return _Snapshot(stream, file)
+
+    async def _transfer(self, name: str, record: StreamRecord) -> None:
+        stream, saved = self._early_snapshots.pop(name, None) or await self._save(name)
+        with saved, open_spool() as rewritten:
             file = saved
             if stream.config.get("sources"):
                 # nats-server identifies an origin by its creation time, which a restore renews. With the old identity

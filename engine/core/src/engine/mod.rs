@@ -26,6 +26,7 @@ mod jetstream_link;
 mod lame_duck;
 mod leafnodes;
 mod local_interest;
+mod low_memory;
 mod matching;
 mod monitoring;
 mod mqtt;
@@ -88,6 +89,7 @@ pub struct Engine {
     stream_subjects: StreamSubjects,
     evictions: lame_duck::Evictions,
     client_limit: Option<connections::ClientLimit>,
+    allowances: Option<low_memory::Allowances>,
     awaited_streams: new_streams::AwaitedStreams,
     interest_checks: interest_checks::InterestChecks,
     streams_state: role_restarts::StreamsState,
@@ -138,6 +140,7 @@ impl Engine {
             router: RouterLink::default(),
             claims: Default::default(),
             client_limit: None,
+            allowances: None,
             stream_subjects: StreamSubjects::default(),
             evictions: Default::default(),
             awaited_streams: Default::default(),

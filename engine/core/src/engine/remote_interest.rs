@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::cluster::{InterestRef, SubRef};
 use crate::connections::Sub;
+use crate::engine::low_memory::SUBSCRIPTION_REFUSAL;
 use crate::engine::Engine;
 use crate::protocol::claim::is_claim;
 use crate::protocol::errors::{self, CloseReason};
@@ -110,6 +111,10 @@ impl Engine {
                 return self.close_for_max_subs(slot);
             }
             None => {
+                if kind.is_leaf() && self.lacks_memory_for_sub(slot) {
+                    let text = SUBSCRIPTION_REFUSAL;
+                    return self.close_now(slot, CloseReason::MaximumSubscriptionsExceeded, Some(text), text);
+                }
                 let added = self.insert_remote_sub(slot, origin, interest, weight, key);
                 return added.filter(|_| is_claim(name)).into_iter().for_each(|claim| self.add_claim(claim));
             }

@@ -2,6 +2,7 @@
 
 use crate::cluster::{InterestRef, SubRef};
 use crate::connections::Sub;
+use crate::engine::low_memory::SUBSCRIPTION_REFUSAL;
 use crate::engine::Engine;
 use crate::monitoring::RefusalCause;
 use crate::protocol::claim::is_claim;
@@ -44,6 +45,10 @@ impl Engine {
             if !subject::is_valid_filter(subject) {
                 self.conns.send_err(slot, errors::INVALID_SUBJECT.as_bytes());
                 return;
+            }
+            if self.lacks_memory_for_sub(slot) {
+                self.conns.send_err(slot, SUBSCRIPTION_REFUSAL.as_bytes());
+                return self.conns.count_refusal(slot, RefusalCause::SubscriptionLimit, subject);
             }
             self.add_sub(slot, subject, queue, sid);
             self.charge_fanout(slot);

@@ -10,6 +10,7 @@ use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError
 use crate::replicas::quotas::Writer;
 use crate::replication::leader_transfer;
 use crate::storage::reserve::DISK_FULL;
+use crate::worker::new_subjects::low_memory_error;
 use crate::worker::StreamWorker;
 
 /// A leader refuses publishes while more than this waits behind an entry that needs an unreadable message.
@@ -137,12 +138,16 @@ impl StreamWorker {
     pub(super) fn receive_dead_letters(&mut self, group: u32, batch: &[u8]) {
         let now_ns = self.replicas.now().timer_ns;
         for Record { payload, .. } in records(batch) {
-            let mut rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
+            let refused_index = self.find_refused_letter(group, payload);
+            let lack_of_memory = refused_index.map(|_| low_memory_error());
+            let mut rejection =
+                has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64).or(lack_of_memory));
             let mut admitted = payload;
             if rejection.as_ref().and_then(Option::as_ref).is_some_and(|error| !error.is(ErrorCode::StoreFailed)) {
                 // The origin may share the quota, and frees its part only as letters are stored.
                 let fits = |part: &&[u8]| self.check_publish(group, part.len() as u64).is_none();
-                if let Some(part) = dead_letter_prefixes(payload).take_while(fits).last() {
+                let prefixes = dead_letter_prefixes(payload).take(refused_index.unwrap_or(usize::MAX));
+                if let Some(part) = prefixes.take_while(fits).last() {
                     (admitted, rejection) = (part, None);
                 }
             }
@@ -156,7 +161,8 @@ impl StreamWorker {
 
     /// Scheduled messages wait while their stream would reject a publish.
     pub(super) fn propose_schedules(&mut self, group: u32, due: DueSchedules) {
-        let rejection = self.check_publish(group, due.records.len() as u64);
+        let lack_of_memory = self.check_scheduled_subjects(group, &due);
+        let rejection = self.check_publish(group, due.records.len() as u64).or(lack_of_memory);
         self.replicas.update(group, |stream, effects| match rejection {
             None => effects.propose.extend(due.records),
             Some(_) if due.is_retry => {}

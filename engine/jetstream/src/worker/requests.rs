@@ -137,6 +137,7 @@ impl StreamWorker {
                 let bytes = self.replicas.get(group).map_or(0, |replica| replica.stream().size_of_entries(&entries));
                 let writer = if is_granted { Writer::GrantedRestore } else { Writer::Restore };
                 self.check_write(group, bytes, writer).filter(|_| bytes > 0).map_or(Ok(()), Err)?;
+                self.check_restored_subjects(group, &entries).map_or(Ok(()), Err)?;
                 self.replicas.restore(group, &entries, request_id);
                 return Ok(None);
             }

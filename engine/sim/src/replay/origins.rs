@@ -97,7 +97,8 @@ impl OriginHistory {
     }
 
     pub fn history_notice(&self, pending: u64) -> Notice {
-        let mut fields = vec![self.epochs.len() as u8];
+        let no_confirmed_seq = 0;
+        let mut fields = vec![no_confirmed_seq, self.epochs.len() as u8];
         for epoch in &self.epochs {
             fields.extend(epoch.id.to_le_bytes());
             epoch.after.write(&mut fields);

@@ -66,7 +66,7 @@ impl Confirmation {
 }
 
 impl Consumer {
-    fn feeds_copy<B: BlockStorage>(&self, ctx: &ConsumerContext<'_, B>) -> bool {
+    pub(super) fn feeds_copy<B: BlockStorage>(&self, ctx: &ConsumerContext<'_, B>) -> bool {
         let text = |key: &str| self.config.metadata[key].as_str().unwrap_or_default();
         self.config.flow_control
             && self.config.sourcing

@@ -139,7 +139,8 @@ impl Consumer {
         let pending = if self.is_counting(ctx.store, ctx.step) { 0 } else { self.num_pending(ctx.store) };
         let reports_after = self.reports().map(|reports| reports.reported);
         let corrections = ctx.corrections.latest(NOTICE_CORRECTIONS_MAX);
-        let notice = HistoryNotice { lineage: lineage.clone(), pending, reports_after, corrections };
+        let confirmed_seq = ctx.confirmed.seq(ctx.format).filter(|_| self.feeds_copy(ctx));
+        let notice = HistoryNotice { lineage: lineage.clone(), pending, reports_after, confirmed_seq, corrections };
         self.send_notice(&Notice::History(notice), ctx);
     }
 

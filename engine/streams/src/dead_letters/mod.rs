@@ -52,6 +52,12 @@ pub fn dead_letter_prefixes(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
     batch.into_iter().flat_map(Batch::remainders).filter_map(|bytes| payload.get(..payload.len() - bytes))
 }
 
+/// Iterates over the subjects of the letters of a batch.
+pub(crate) fn dead_letter_subjects(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let batch = payload.strip_prefix(&[BATCH]).map(Reader).and_then(Batch::read);
+    batch.into_iter().flat_map(|batch| batch.letters()).map(|(_, letter)| letter.subject)
+}
+
 impl DeadLetters {
     pub(crate) fn outbox(&self) -> &Outbox {
         &self.outbox

@@ -8,6 +8,8 @@ use crate::store::SEQUENCE_MAX;
 
 /// A lineage keeps its first epoch and the latest ones.
 const EPOCHS_MAX: usize = 64;
+/// It also keeps so many from the one up to which a site's copy has confirmed. The copy's position is among them.
+const CONFIRMED_EPOCHS: usize = 16;
 /// The ID of the epoch that stands for the forgotten ones.
 const FORGOTTEN: u64 = 0;
 
@@ -70,16 +72,28 @@ impl Lineage {
     }
 
     /// Begins an epoch at the end. It replaces one in which nothing has happened, so an idle stream forgets nothing.
-    pub(super) fn begin_epoch(&mut self, id: u64) {
+    pub(super) fn begin_epoch(&mut self, id: u64, confirmed_seq: Option<u64>) {
         if matches!(self.epochs[..], [.., before, last] if last.after == self.end && before.id != FORGOTTEN) {
             self.epochs.pop();
         }
         if self.epochs.len() >= EPOCHS_MAX {
-            self.epochs[1].id = FORGOTTEN;
-            self.epochs.remove(2);
+            let index = self.choose_forgotten(confirmed_seq);
+            self.epochs[index].id = FORGOTTEN;
+            self.epochs.remove(index + 1);
         }
         self.epochs.reserve_exact(1);
         self.epochs.push(Epoch { id, after: self.end });
+    }
+
+    /// Returns the index of the first of the two oldest neighbours that a full lineage can do without.
+    fn choose_forgotten(&self, confirmed_seq: Option<u64>) -> usize {
+        let Some(seq) = confirmed_seq else { return 1 };
+        let confirmed = self.epochs.iter().rposition(|epoch| epoch.after.seq < seq).unwrap_or(0);
+        if confirmed > 2 {
+            1
+        } else {
+            confirmed + CONFIRMED_EPOCHS
+        }
     }
 
     pub(super) fn forget_until(&mut self, seq: u64) {
@@ -158,7 +172,7 @@ mod tests {
     /// Continues a lineage with epochs, each given by its ID and its last sequence.
     fn extend(mut lineage: Lineage, epochs: impl IntoIterator<Item = (u64, u64)>) -> Lineage {
         for (id, last_seq) in epochs {
-            lineage.begin_epoch(id);
+            lineage.begin_epoch(id, None);
             lineage.end.seq = last_seq;
         }
         lineage
@@ -195,6 +209,18 @@ mod tests {
         let busy = extend(copy.clone(), (3..1000).map(|id| (id, 10 + id)));
         assert_eq!((compare(&copy, 10, &busy), busy.epochs.len()), (Kinship::Unknown, EPOCHS_MAX));
         assert_eq!(compare(&copy, 4, &busy), Kinship::Continues);
+    }
+
+    #[test]
+    fn epochs_after_the_confirmed_sequence_outlast_any_absence_of_the_copy() {
+        let copy = extend(Lineage::default(), (1..=100).map(|id| (id, id)));
+        let mut origin = copy.clone();
+        for id in 101..1000 {
+            origin.begin_epoch(id, Some(95));
+            origin.end.seq = id;
+        }
+        assert_eq!(compare(&copy, 100, &origin), Kinship::Continues);
+        assert_eq!(origin.epochs.len(), EPOCHS_MAX);
     }
 
     #[test]

@@ -129,19 +129,19 @@ impl History {
         });
     }
 
-    /// Applies a `History` record to a stream that ends at `last_seq`.
-    pub(crate) fn apply(&mut self, mut body: Reader<'_>, last_seq: u64) {
+    /// Applies a `History` record to a stream that ends at `last_seq`, and whose copy has `confirmed_seq` if it has one.
+    pub(crate) fn apply(&mut self, mut body: Reader<'_>, last_seq: u64, confirmed_seq: Option<u64>) {
         match body.u8() {
             Some(EPOCH) => {
                 if let Some(id) = body.u64().filter(|&id| id != self.leader_id) {
                     self.leader_id = id;
-                    self.lineage.begin_epoch(id);
+                    self.lineage.begin_epoch(id, confirmed_seq);
                 }
             }
             Some(RESTORED) => {
                 if let Some(lineage) = Lineage::read(&mut body).filter(|lineage| lineage.end.seq <= last_seq) {
                     (self.lineage, self.journals) = (lineage, None);
-                    self.lineage.begin_epoch(self.leader_id);
+                    self.lineage.begin_epoch(self.leader_id, None);
                 }
             }
             _ => {}
@@ -153,7 +153,7 @@ impl History {
     pub(crate) fn on_loaded(&mut self, last_seq: u64) {
         self.lineage.forget_until(last_seq);
         if self.leader_id != 0 {
-            self.lineage.begin_epoch(self.leader_id);
+            self.lineage.begin_epoch(self.leader_id, None);
         }
     }
 
@@ -163,7 +163,7 @@ impl History {
         self.has_started_over = true;
         self.uncopied = UncopiedKeys::default();
         self.lineage = Lineage::default();
-        self.lineage.begin_epoch(id);
+        self.lineage.begin_epoch(id, None);
         if self.journals.take().is_some() {
             self.begin_journal();
         }

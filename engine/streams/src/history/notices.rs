@@ -24,6 +24,8 @@ pub(crate) struct HistoryNotice {
     pub(crate) pending: u64,
     /// Set if the origin reports its removals: those after this count.
     pub(crate) reports_after: Option<u64>,
+    /// Set if the consumer feeds the stream's copy: what that has confirmed. It is sent before the fields, and not stored.
+    pub(crate) confirmed_seq: Option<u64>,
     /// The corrections of early timestamps, oldest first. They take the rest of the payload, with 16 bytes each.
     pub(crate) corrections: Vec<ClockCorrection>,
 }
@@ -55,6 +57,7 @@ impl Notice {
         push_varint(&mut payload, consumer_seq);
         match self {
             Self::History(notice) => {
+                push_varint(&mut payload, notice.confirmed_seq.map_or(0, |seq| seq + 1));
                 notice.write(&mut payload);
                 (HISTORY_HEADERS, payload)
             }
@@ -76,7 +79,10 @@ impl Notice {
         let rest = &mut Reader(message.payload);
         let consumer_seq = read_number(rest)?;
         let notice = match has_status_of(message, HISTORY_HEADERS) {
-            true => Self::History(HistoryNotice::read(rest)?),
+            true => {
+                let confirmed_seq = read_varint(&mut rest.0)?.checked_sub(1);
+                Self::History(HistoryNotice { confirmed_seq, ..HistoryNotice::read(rest)? })
+            }
             false => Self::Removals(RemovalNotice::read(rest)?),
         };
         Some((consumer_seq, notice))
@@ -101,7 +107,7 @@ impl HistoryNotice {
         while !rest.0.is_empty() && corrections.len() < NOTICE_CORRECTIONS_MAX {
             corrections.push(ClockCorrection { from_ns: rest.i64()?, to_ns: rest.i64()? });
         }
-        Some(Self { lineage, pending, reports_after, corrections })
+        Some(Self { lineage, pending, reports_after, confirmed_seq: None, corrections })
     }
 }
 

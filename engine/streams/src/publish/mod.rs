@@ -23,7 +23,7 @@ pub use batch_limits::{BatchLimits, OpenBatches};
 pub(crate) use ingest::Ingest;
 pub(crate) use pub_ack::send_rejection;
 pub(crate) use records::{NUMBERING_RECORD, OUTCOME_RECORD, REPLAYED_RECORD};
-pub(crate) use schedules::due_records;
+pub(crate) use schedules::{due_records, fired_subjects};
 pub(crate) use supplements::{propose_supplements, SupplementsDraft};
 
 use natsfleet_core::collections::hash::Rng;

@@ -11,7 +11,7 @@ use super::records::PublisherRecord;
 use crate::api::StreamConfig;
 use crate::encoding::binary::{Reader, Writer};
 use crate::encoding::headers::{find_header, parse_ttl_as, push_line, push_without};
-use crate::entry::{InboundMessage, InboundMessages};
+use crate::entry::{InboundMessage, InboundMessages, Records};
 use crate::formats::Format;
 use crate::retention::Contents;
 use crate::schedule::{find_zone, Firing, ScheduleHeaders, HEADER_PREFIX, PURGE};
@@ -118,6 +118,14 @@ pub(crate) fn due_records(
         }
     }
     Ok(records)
+}
+
+/// Iterates over the subjects on which the result of `due_records` publishes.
+pub(crate) fn fired_subjects(records: &[u8]) -> impl Iterator<Item = &[u8]> {
+    Records(Reader(records)).filter_map(|(_, body)| match PublisherRecord::read(Reader(body))? {
+        PublisherRecord::Fire(_, message) => Some(message.subject),
+        _ => None,
+    })
 }
 
 /// Fails while the definition of a schedule, or the message that it samples, is being loaded.

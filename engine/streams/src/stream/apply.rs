@@ -10,7 +10,7 @@ use super::log_progress::PartialDigest;
 use super::loss::Loss;
 use super::Stream;
 use crate::api::{ApiError, Effects};
-use crate::consumer::{expanded_bytes, InitialSearch};
+use crate::consumer::{expanded_bytes, logs_confirmations, InitialSearch};
 use crate::dead_letters::{given_up_seq, has_dead_letters};
 use crate::encoding::binary::Reader;
 use crate::entry::{self, push_record, InboundMessage, InboundMessages, RecordKind, RECORD_HEADER_BYTES};
@@ -215,7 +215,8 @@ impl<B: BlockStorage> Stream<B> {
             RecordKind::History | RecordKind::Origin if !ctx.format.has(Rule::HISTORIES) => {}
             RecordKind::History => {
                 let last_seq = contents.store().totals().last_seq;
-                contents.history.apply(Reader(body), last_seq);
+                let confirmed_seq = logs_confirmations(ctx.config, ctx.format).then_some(contents.confirmed.logged_seq);
+                contents.history.apply(Reader(body), last_seq, confirmed_seq);
                 contents.offer_journal(None, ctx);
             }
             RecordKind::Origin => {

@@ -2,7 +2,7 @@
 
 use super::Stream;
 use crate::api::Effects;
-use crate::publish::{due_records, BatchLimits, OpenBatches};
+use crate::publish::{due_records, fired_subjects, BatchLimits, OpenBatches};
 use crate::retention::Loading;
 use crate::store::BlockStorage;
 
@@ -16,6 +16,13 @@ pub struct DueSchedules {
     pub records: Vec<u8>,
     /// The previous records were not applied.
     pub is_retry: bool,
+}
+
+impl DueSchedules {
+    /// Iterates over the subjects of the messages, before the stream's transform.
+    pub fn subjects(&self) -> impl Iterator<Item = &[u8]> {
+        fired_subjects(&self.records)
+    }
 }
 
 impl<B: BlockStorage> Stream<B> {

@@ -5,7 +5,8 @@ use natsfleet_core::protocol::error_codes::ErrorCode;
 use super::reads::{ConsumerBackups, Lookup};
 use super::Stream;
 use crate::api::{ApiError, ConsumerView, Effects, Query, QueryReply, StreamState};
-use crate::backup::{push_entries, Sequences};
+use crate::backup::{iter_messages, push_entries, Sequences};
+use crate::dead_letters::dead_letter_subjects;
 use crate::entry::{records_of, InboundMessages, RecordKind};
 use crate::query::{stream_state, GetRequest, InfoDetails};
 use crate::store::{BlockStorage, Message, Moment, Step, Unreadable};
@@ -122,6 +123,17 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns whether the stream has a message on the subject under which it would store a publish.
     pub fn has_subject_of_publish(&self, subject: &[u8]) -> bool {
         self.store().subject_by_name(&self.publisher.stored_subject(subject)).is_some()
+    }
+
+    /// Returns how many dead letters of a batch come before the first one whose subject the stream lacks, if there is one.
+    pub fn find_letter_with_new_subject(&self, batch: &[u8]) -> Option<usize> {
+        dead_letter_subjects(batch).position(|subject| self.store().subject_by_name(subject).is_none())
+    }
+
+    /// Returns whether the entries of a backup have a subject that the stream lacks.
+    pub fn restores_new_subject(&self, entries: &[u8]) -> bool {
+        let mut stored = iter_messages(entries).filter(|message| !message.subject.is_empty());
+        stored.any(|message| self.store().subject_by_name(message.subject).is_none())
     }
 
     /// Like `batch_size`, for one publish. It includes a counter's total, and the atomic batch that the publish commits.

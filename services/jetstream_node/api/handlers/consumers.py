@@ -194,7 +194,7 @@ class ConsumerHandlers:
         if params.action == "update":
             raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
         if not (config.direct or config.sourcing):
-            self._capacity.check_memory_for_consumer(stream)
+            self._capacity.check_memory_for_consumer(stream.group)
             replicas = count_consumer_replicas(config, stream.config)
             alike = index.count_with_replicas(replicas, stream.config)
             self._capacity.check_consumer(account, stream, replicas=replicas, counted=index.counted, alike=alike)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Sequence
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
@@ -13,6 +12,7 @@ from msgspec.structs import replace
 from starlette.requests import Request
 
 from natsfleet.shared.config.options.node import FleetOptions
+from natsfleet.shared.net.certificate_time import read_chain_end_s
 from natsfleet.shared.net.listeners import is_published_on_loopback
 from natsfleet.shared.net.web_server import TLS_STATE
 from natsfleet.shared.role_link.console import Visitor, is_in, is_loopback
@@ -65,14 +65,6 @@ def _find_forwarded_ip(request: Request, trusted: Sequence[str]) -> str:
     return ip
 
 
-def _read_end_s(certificate: Mapping[str, object] | None) -> int:
-    """Return when a verified client certificate expires, or 0 if there is none."""
-    if not certificate:
-        return 0
-    end = datetime.strptime(str(certificate["notAfter"]), "%b %d %H:%M:%S %Y GMT").replace(tzinfo=UTC)
-    return int(end.timestamp())
-
-
 class Senders:
     """Describes the senders of requests."""
 
@@ -98,7 +90,7 @@ class Senders:
             is_address_known=not (is_trusted or is_proxied or is_near),
             tls_version=session.version().removeprefix("TLSv") if session else "",
             tls_cipher=session.cipher()[0] if session else "",
-            certificate_end_s=_read_end_s(session.getpeercert() if session else None),
+            certificate_end_s=read_chain_end_s(session) if session else 0,
         )
         return Source(visitor, f"{'https' if session else 'http'}://{host}", is_near and not is_proxied)
 

@@ -116,5 +116,7 @@ async def test_consumers_are_restored_side_by_side_until_one_fails(autojump_cloc
 async def test_step_that_arrives_after_its_restore_changes_nothing(step):
     store, meta = AsyncMock(), Mock(machine=Mock(by_group={GROUP: Mock(restorer=0)}))
     with pytest.raises(ApiError, match="has ended"):
-        await RpcHandlers(Mock(by_group={}), store, meta, Mock(), Mock(), Mock(), "").execute(GROUP, step)
+        await RpcHandlers(
+            Mock(by_group={}), store, meta, Mock(), Mock(), Mock(), Mock(low_memory_groups=set())
+        ).execute(GROUP, step)
     assert not store.mock_calls

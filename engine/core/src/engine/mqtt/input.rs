@@ -104,8 +104,9 @@ impl Engine {
         if endpoint.is_some_and(|endpoint| endpoint.is_bridge) {
             set_bridge_options(&mut packet);
         }
+        let allowance = self.find_allowance(slot).unwrap_or(usize::MAX);
         let limits = SubscriptionLimits {
-            count: self.conns.get(slot).map_or(0, |conn| conn.admission.subs_max as usize),
+            count: self.conns.get(slot).map_or(0, |conn| conn.admission.subs_max as usize).min(allowance),
             tokens: self.conns.settings().sub_tokens_max as usize,
             subject_bytes: self.conns.settings().control_line_max,
         };

@@ -62,7 +62,7 @@ impl Change {
             let next_total = (total + weight(&filter, receiver)).saturating_sub(subscriptions.weight_of(text));
             if next_total > limits.count.min(SUBSCRIPTIONS_MAX) || subject.len() + text.len() > 2 * limits.subject_bytes
             {
-                host.report_drop("a subscription above max_subscriptions or max_control_line");
+                host.report_drop("a subscription above max_subscriptions or max_control_line, or at low memory");
                 return Err(reason::QUOTA_EXCEEDED);
             }
             total = next_total;

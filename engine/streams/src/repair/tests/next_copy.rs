@@ -22,8 +22,14 @@ impl Group {
     /// Begins a next copy with three messages whose payloads have this prefix.
     fn collect(&mut self, prefix: &str) {
         let mut rebuild = vec![REBUILD];
-        HistoryNotice { lineage: Lineage::default(), pending: 0, reports_after: None, corrections: Vec::new() }
-            .write(&mut rebuild);
+        HistoryNotice {
+            lineage: Lineage::default(),
+            pending: 0,
+            reports_after: None,
+            confirmed_seq: None,
+            corrections: Vec::new(),
+        }
+        .write(&mut rebuild);
         self.commit_for_origin(RecordKind::Origin, &rebuild);
         for seq in 1..=3 {
             let mut record = Vec::new();

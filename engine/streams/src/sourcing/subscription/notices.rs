@@ -45,6 +45,8 @@ enum Decision {
     /// The control plane moves a source to this sequence, or marks a mirror as different from there on.
     Report(NotificationKind, u64),
     Forget,
+    /// The copy has all that the origin holds up to its position, so this history replaces the known one.
+    Replace,
     Rebuild,
     Ignore,
 }
@@ -172,6 +174,11 @@ impl SourceSubscription {
                 Change::Forget.propose(key, out);
                 self.report_gap(out);
             }
+            Decision::Replace => {
+                Change::Forget.propose(key, out);
+                self.adopt(notice, out);
+                self.report_gap(out);
+            }
             Decision::Rebuild => {
                 Change::Rebuild(notice).propose(key, out);
                 self.report_gap(out);
@@ -213,7 +220,12 @@ impl SourceSubscription {
             Some(Kinship::Forked(0)) if is_other => Decision::ReadAnew,
             Some(Kinship::Forked(seq)) => Decision::Report(NotificationKind::OriginLostTail, seq),
             Some(Kinship::Unknown) if is_other => Decision::AdoptIfProven,
-            Some(Kinship::Unknown) => Decision::Forget,
+            // Timestamps would pass over the older messages of another copy of a site's store.
+            Some(Kinship::Unknown) => match notice.confirmed_seq.filter(|_| !origin.is_mirror) {
+                Some(seq) if seq < progress.seq => Decision::Report(NotificationKind::OriginLostTail, seq),
+                Some(_) => Decision::Replace,
+                None => Decision::Forget,
+            },
         }
     }
 
