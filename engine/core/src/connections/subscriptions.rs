@@ -9,6 +9,7 @@ use crate::collections::paged_slab::PagedSlab;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
 use crate::monitoring::{SubscriptionPage, SubscriptionView};
+use crate::protocol::target::TargetId;
 use crate::subjects::sublist::Position;
 
 /// A subscription.
@@ -29,6 +30,8 @@ pub struct Sub {
     pub(crate) created_ns: u64,
     /// Each message must be checked against the user's deny list.
     pub(crate) filtered: bool,
+    /// The number under which the router names a jetstream_node's subscription in a frame.
+    pub(crate) target: TargetId,
     pub(crate) position: Position,
     pub(crate) subject: Box<[u8]>,
     pub(crate) queue: Option<Box<[u8]>>,

@@ -40,6 +40,7 @@ impl Engine {
                 self.routes.attach(slot);
                 self.routes.resend_all(&mut self.conns, &self.accounts, &self.leafnodes, slot);
                 if kind == ConnKind::Router {
+                    self.forget_all_targets();
                     self.router.attach(&mut self.conns, slot);
                 } else {
                     self.announce_streams_to_sibling(slot);

@@ -47,6 +47,7 @@ mod sites;
 mod stamps;
 mod streams;
 mod subscribe;
+mod targets;
 mod timers;
 mod tracing;
 mod unknown_accounts;

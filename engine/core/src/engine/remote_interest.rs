@@ -11,6 +11,7 @@ use crate::engine::low_memory::SUBSCRIPTION_REFUSAL;
 use crate::engine::Engine;
 use crate::protocol::claim::is_claim;
 use crate::protocol::errors::{self, CloseReason};
+use crate::protocol::target::TargetId;
 use crate::protocol::ConnKind;
 use crate::role_link::supercluster::{mark_shared_gateways, reveals_meta_group};
 use crate::subjects::permissions::Permissions;
@@ -147,6 +148,7 @@ impl Engine {
             draining: false,
             created_ns,
             filtered: false,
+            target: TargetId::NONE,
             position,
             subject: subject.into(),
             queue: queue.map(Into::into),
@@ -259,7 +261,7 @@ impl Engine {
 }
 
 /// Builds the key of a remote subscription in `Conn::subs`.
-fn remote_sub_key(account: u32, origin: Option<u32>, subject: &[u8], queue: Option<&[u8]>) -> Vec<u8> {
+pub(super) fn remote_sub_key(account: u32, origin: Option<u32>, subject: &[u8], queue: Option<&[u8]>) -> Vec<u8> {
     let origin = origin.map_or(0, |origin| origin.wrapping_add(1));
     [&account.to_be_bytes()[..], &origin.to_be_bytes(), subject, b" ", queue.unwrap_or(&[])].concat()
 }

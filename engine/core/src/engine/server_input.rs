@@ -17,6 +17,7 @@ use crate::protocol::share::Share;
 use crate::protocol::{ConnKind, Message};
 use crate::role_link::control::ClaimControl;
 use crate::role_link::supercluster::is_served_at_origin;
+use crate::role_link::targets::TARGET_CONTROL;
 use crate::role_link::trace::CONTROL_PREFIX;
 use crate::role_link::RaftConnections;
 use crate::subjects::subject;
@@ -40,6 +41,7 @@ impl Engine {
         let (dialect, is_rate_limited) = (conn.dialect(), conn.is_rate_limited());
         let is_traceable = dialect != Dialect::RoleLink && conn.kind != ConnKind::Raft;
         let is_gateway = conn.kind.is_gateway();
+        let is_from_router = conn.kind == ConnKind::Router;
         let is_traced = is_traceable && self.conns.settings().trace;
         if let Some(stopped) = self.require_connect(slot, buffer, base) {
             return stopped;
@@ -47,7 +49,14 @@ impl Engine {
         let mut at = base;
         let mut need = 1;
         while at < buffer.len() {
-            if !is_rate_limited {
+            if is_from_router {
+                let taken = self.feed_targets(slot, buffer, at, &limits);
+                at = taken.end;
+                if let Some(bytes) = taken.need {
+                    need = bytes;
+                    break;
+                }
+            } else if !is_rate_limited {
                 at = self.forward_run(slot, buffer, at, &limits, now_ns);
             }
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits, dialect) {
@@ -66,6 +75,9 @@ impl Engine {
                     }
                     at += used;
                     self.handle_server_frame(slot, frame, buffer, now_ns);
+                    if let Some(candidate) = self.router.targets.take_candidate() {
+                        self.announce_target(candidate);
+                    }
                     self.run_deferred();
                     match self.conns.get(slot) {
                         Some(conn) if conn.closing.is_none() => {
@@ -128,6 +140,9 @@ impl Engine {
             }
             Frame::Control(line) if line.starts_with(CONTROL_PREFIX) => self.handle_trace_control(slot, line, now_ns),
             Frame::Control(line) if line.starts_with(STREAMS_CONTROL) => self.handle_streams_control(slot, line),
+            Frame::Control(line) if kind == ConnKind::JetStream && line.starts_with(TARGET_CONTROL) => {
+                self.handle_target_control(slot, line, now_ns)
+            }
             Frame::Control(line) if kind == ConnKind::JetStream => {
                 if let Some(draining) = self.jetstream.handle_control(&mut self.conns, slot, line, now_ns) {
                     self.drain_interest(slot, draining.account, draining.subject);

@@ -43,6 +43,7 @@ impl Engine {
             if publish_group(tag).is_some() && subject.starts_with(LOCAL_API_PREFIX) {
                 self.add_sub(slot, WATCH_SUBJECT, Some(THROTTLE_QUEUE), &[&sid, WATCH_SID_SUFFIX].concat());
             }
+            self.end_equal_targets(account, subject, queue);
             self.add_sub(slot, subject, queue, &sid);
         } else if queue.is_none() {
             self.router.readvertise(&mut self.conns, &self.accounts, account, subject);
@@ -68,6 +69,7 @@ impl Engine {
         let sub = self.subs.get_mut(id)?;
         let (queue, subject, account) = (sub.queue.clone()?, sub.subject.clone(), sub.account);
         if std::mem::replace(&mut sub.draining, is_draining) != is_draining {
+            self.forget_target(id);
             let delta = if is_draining { -1 } else { 1 };
             self.interest_changed(SubRef { id, slot, origin: None }, (account, &subject, Some(&queue)), delta);
         }
@@ -80,6 +82,7 @@ impl Engine {
         for sid in [[&sid, WATCH_SID_SUFFIX].concat(), sid] {
             let conn = self.router.subscriber().and_then(|slot| self.conns.get(slot));
             if let Some(sub) = conn.and_then(|conn| conn.subs.get(sid.as_slice()).copied()) {
+                self.forget_target(sub);
                 self.remove_sub(sub);
             }
         }

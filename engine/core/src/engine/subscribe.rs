@@ -7,6 +7,7 @@ use crate::engine::Engine;
 use crate::monitoring::RefusalCause;
 use crate::protocol::claim::is_claim;
 use crate::protocol::errors::{self, CloseReason};
+use crate::protocol::target::TargetId;
 use crate::routing::holds::SubscriptionChange;
 use crate::subjects::reserved::is_router_queue;
 use crate::subjects::subject;
@@ -77,6 +78,7 @@ impl Engine {
             draining: false,
             created_ns,
             filtered,
+            target: TargetId::NONE,
             position,
             subject: subject.into(),
             queue: queue.map(Into::into),

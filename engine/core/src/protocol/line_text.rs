@@ -5,6 +5,8 @@
 
 use std::borrow::Cow;
 
+use crate::protocol::scan::find_separator;
+
 /// Text without CR, LF and zero bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LineText<'a>(Cow<'a, [u8]>);
@@ -47,7 +49,7 @@ fn percent_encode(text: &[u8]) -> Vec<u8> {
 /// Returns whether `text` stays one argument of a protocol line. An empty one is left out of the line.
 #[inline]
 pub fn is_argument(text: &[u8]) -> bool {
-    LineText::new(text).is_some() && memchr::memchr2(b' ', b'\t', text).is_none()
+    find_separator(text, 0).is_none() || (LineText::new(text).is_some() && memchr::memchr2(b' ', b'\t', text).is_none())
 }
 
 /// Appends the parts as one line, each of them escaped.

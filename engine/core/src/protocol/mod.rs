@@ -24,6 +24,7 @@ pub mod share;
 pub(crate) mod site_headers;
 pub mod site_quota;
 mod strict_headers;
+pub(crate) mod target;
 pub mod trace_headers;
 
 pub use conn_kind::ConnKind;

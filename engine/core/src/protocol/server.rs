@@ -3,10 +3,9 @@
 //! Like the client parser, it is stateless. The leading arguments of a line depend on the connection's `Dialect`.
 
 pub use super::client::Parsed;
-use super::client::{
-    is_blank, parse_canonical, parse_control_line, parse_number, split_args, ControlLine, Limits, ParseError, VerbRow,
-};
+use super::client::{is_blank, parse_control_line, parse_number, split_args, ControlLine, Limits, ParseError, VerbRow};
 use super::line_text::LineText;
+use super::scan::find_separator;
 
 /// The protocol variant of a connection, which determines the arguments that precede the subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,10 +158,15 @@ const VERBS: [VerbRow<Verb>; 16] = [
 ];
 
 /// Parses the frame at the start of `input`.
+#[inline(always)]
 pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Parsed<Frame<'a>> {
-    if let Some(canonical) = parse_canonical_message(input, limits, dialect) {
-        return canonical;
+    match parse_canonical_message(input, limits, dialect) {
+        Some((message, used)) => Parsed::Frame(Frame::Message(message), used),
+        None => parse_any_frame(input, limits, dialect),
     }
+}
+
+fn parse_any_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Parsed<Frame<'a>> {
     let ControlLine { verb, line, after } = match parse_control_line(input, &VERBS, limits) {
         Ok(found) => found,
         Err(outcome) => return outcome,
@@ -276,50 +280,86 @@ fn parse_reply_and_queues(middle: &[u8]) -> Option<(&[u8], &[u8])> {
     }
 }
 
-/// Fast path for a complete, canonical `RMSG` without queue groups. Returns `None` to fall back to the general parser.
-/// Both must produce the same frame.
-#[inline]
-fn parse_canonical_message<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Option<Parsed<Frame<'a>>> {
-    let has_account = match dialect {
-        Dialect::Route | Dialect::Gateway | Dialect::GatewayWithOrigins | Dialect::RoleLink => true,
-        Dialect::PinnedRoute => false,
+/// Reads the arguments of a line that has one space between them.
+struct CanonicalArgs<'a> {
+    input: &'a [u8],
+    /// The offset of the next argument, or of the LF once the line has ended.
+    at: usize,
+    has_ended: bool,
+}
+
+impl<'a> CanonicalArgs<'a> {
+    /// Returns `None` after the last argument, or if the line is incomplete or has another form.
+    #[inline(always)]
+    fn take(&mut self) -> Option<&'a [u8]> {
+        let rest = self.input.get(self.at..).filter(|_| !self.has_ended)?;
+        let (argument, after) = rest.split_at_checked(find_separator(rest, 0)?)?;
+        match after.first()? {
+            b' ' => {}
+            b'\r' => self.has_ended = true,
+            _ => return None,
+        }
+        self.at += argument.len() + 1;
+        Some(argument).filter(|argument| !argument.is_empty())
+    }
+}
+
+/// Fast path for a complete, canonical `RMSG` or `HMSG` without queue groups. Returns the message and the size of its frame,
+/// or `None` to fall back to the general parser. Both must produce the same frame.
+#[inline(always)]
+fn parse_canonical_message<'a>(
+    input: &'a [u8],
+    limits: &Limits,
+    dialect: Dialect,
+) -> Option<(RoutedMessage<'a>, usize)> {
+    let has_headers = match input.first_chunk()? {
+        b"RMSG " => false,
+        b"HMSG " => true,
+        _ => return None,
+    };
+    let mut args = CanonicalArgs { input, at: b"RMSG ".len(), has_ended: false };
+    let account = match dialect {
+        Dialect::Route | Dialect::Gateway | Dialect::GatewayWithOrigins | Dialect::RoleLink => args.take()?,
+        Dialect::PinnedRoute => &[],
         Dialect::Leaf => return None,
     };
-    input.strip_prefix(b"RMSG ")?;
-    let canonical = parse_canonical(input, 5, limits)?;
-    let (account, rest) = if has_account { split_at_space(canonical.args)? } else { (&b""[..], canonical.args) };
-    let (subject, reply) = match memchr::memchr2(b' ', b'\t', rest) {
-        None => (rest, &b""[..]),
-        Some(_) => split_at_space(rest)?,
-    };
-    let has_reply = subject.len() < rest.len();
-    if subject.is_empty() || (has_reply && (reply.is_empty() || memchr::memchr2(b' ', b'\t', reply).is_some())) {
+    let subject = args.take()?;
+    let tail_at = args.at;
+    let mut first_size = args.take()?;
+    let mut last_size = if has_headers { args.take()? } else { first_size };
+    let mut reply: &[u8] = &[];
+    let mut sizes_at = tail_at;
+    if !args.has_ended {
+        reply = first_size;
+        sizes_at += reply.len() + 1;
+        let further = args.take()?;
+        first_size = if has_headers { last_size } else { further };
+        last_size = further;
+    }
+    if !args.has_ended || *input.get(args.at)? != b'\n' || args.at > limits.control_line_max {
         return None;
     }
-    let tail_at = if has_reply { canonical.sizes_at - 1 - reply.len() } else { canonical.sizes_at };
-    let tail = input.get(tail_at..canonical.end)?;
-    let (sizes, body) = (canonical.sizes, canonical.body);
+    let total = parse_number(last_size).filter(|&total| total <= limits.payload_max)? as usize;
+    let header_bytes = if has_headers { Some(parse_number(first_size)? as usize) } else { None };
+    let body_at = args.at + 1;
+    let end = body_at + total + 2;
+    let (body, terminator) = input.get(body_at..end)?.split_last_chunk()?;
+    if terminator != b"\r\n" || header_bytes.is_some_and(|bytes| bytes > total) {
+        return None;
+    }
     let message = RoutedMessage {
         origin: &[],
         account,
         subject,
         reply,
         queues: &[],
-        header_bytes: None,
-        sizes,
+        header_bytes,
+        sizes: input.get(sizes_at..args.at - 1)?,
         body,
-        tail: Some(tail),
+        tail: input.get(tail_at..end),
         has_carriage_return: false,
     };
-    Some(Parsed::Frame(Frame::Message(message), canonical.end))
-}
-
-/// Splits off the first argument, which must be followed by a space.
-#[inline]
-fn split_at_space(line: &[u8]) -> Option<(&[u8], &[u8])> {
-    let gap = memchr::memchr2(b' ', b'\t', line)?;
-    let (arg, rest) = line.split_at_checked(gap)?;
-    Some((arg, rest.strip_prefix(b" ")?)).filter(|_| gap > 0)
+    Some((message, end))
 }
 
 fn parse_message<'a>(
@@ -535,12 +575,18 @@ mod tests {
 
         #[test]
         fn fast_path_matches_general_parser(
-            words in "[a |+\t]{0,12}", size in "[0-9]{0,2}", rest in "[ab\r\n]{0,6}", dialect in dialects(),
+            words in "[a12 |+\t]{0,12}", size in "[0-9]{0,2}", rest in "[ab\r\n]{0,6}", dialect in dialects(),
         ) {
-            for text in [format!("{words} {size}\r\n{rest}"), format!("{words} 3\r\nabc\r\n{rest}")] {
+            for text in [
+                format!("{words} {size}\r\n{rest}"),
+                format!("{words} 3\r\nabc\r\n{rest}"),
+                format!("{words} {size} 3\r\nabc\r\n{rest}"),
+            ] {
                 // Only the uppercase verb takes the fast path.
-                let [usual, general] = ["RMSG", "rmsg"].map(|verb| format!("{verb} {text}").into_bytes());
-                prop_assert_eq!(next_frame(&usual, &LIMITS, dialect), next_frame(&general, &LIMITS, dialect));
+                for verbs in [["RMSG", "rmsg"], ["HMSG", "hmsg"]] {
+                    let [usual, general] = verbs.map(|verb| format!("{verb} {text}").into_bytes());
+                    prop_assert_eq!(next_frame(&usual, &LIMITS, dialect), next_frame(&general, &LIMITS, dialect));
+                }
             }
         }
 

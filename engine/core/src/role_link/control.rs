@@ -3,6 +3,7 @@
 //! The upper 32 bits of an `id` are the stream's Raft group; the router treats the lower bits as opaque.
 
 use crate::protocol::claim::GroupKey;
+use crate::protocol::target::TargetId;
 use crate::role_link::stream_output::InboxProbe;
 
 /// A subject in an account, with the queue group that must be subscribed to it, if any.
@@ -30,6 +31,8 @@ pub(super) enum Control<'a> {
     /// To the router: stop advertising a subscription, but keep forwarding messages that other servers have already
     /// sent.
     Drain { address: Address<'a> },
+    /// To the router: name this [target](super::targets) in the frames that only this interest matches. 0 is none.
+    Target { id: TargetId, address: Address<'a> },
     /// From the router: the delivery had no receiver.
     Undelivered { id: u64 },
     /// From the router: the state of a watch.
@@ -68,6 +71,7 @@ impl<'a> Control<'a> {
             }
             b"ORPHANS" => Self::Orphans { id },
             b"DRAIN" => Self::Drain { address: parse_address(tokens)? },
+            b"TARGET" => Self::Target { id: TargetId::new(id)?, address: parse_address(tokens)? },
             b"UNDELIVERED" => Self::Undelivered { id },
             b"INTEREST" | b"NOINTEREST" => Self::Interest { id, interested: verb == b"INTEREST" },
             b"GONE" => Self::Gone { id, subject: tokens.next()? },
@@ -97,6 +101,7 @@ impl<'a> Control<'a> {
             }
             Self::Orphans { id } => ("ORPHANS", id, [None; 3]),
             Self::Drain { address } => ("DRAIN", 0, tokens(address)),
+            Self::Target { id, address } => ("TARGET", id.number(), tokens(address)),
             Self::Undelivered { id } => ("UNDELIVERED", id, [None; 3]),
             Self::Interest { id, interested } => (if interested { "INTEREST" } else { "NOINTEREST" }, id, [None; 3]),
             Self::Gone { id, subject } => ("GONE", id, [Some(subject), None, None]),
@@ -194,6 +199,7 @@ mod tests {
             Control::Probe { id: 3, address, probe: InboxProbe { was_gone: true, is_confined: true } },
             Control::Orphans { id: 3 },
             Control::Drain { address },
+            Control::Target { id: TargetId::NONE.next(), address },
             Control::Undelivered { id: 4 },
             Control::Interest { id: 5, interested: true },
             Control::Interest { id: 5, interested: false },

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::LazyLock;
 
 use crate::accounts::Accounts;
-use crate::connections::{Admission, Conn, Connections, LINK_PENDING_MAX};
+use crate::connections::{Admission, Conn, Connections, Sub, LINK_PENDING_MAX};
 use crate::monitoring::{Backlog, Event, EventQueue, RefusalCause};
 use crate::protocol::claim::{GroupKey, Mark};
 use crate::protocol::error_codes::ErrorCode;
 use crate::protocol::line_text::is_argument;
+use crate::protocol::scan::find_separator;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::role_link::api_gate::{ApiGate, Rejection, ThrottleChange, OUTCOME_ACCOUNT};
 use crate::role_link::control::{group_of, Address, ClaimControl, Control};
@@ -22,6 +23,7 @@ use crate::role_link::stream_input::{
 use crate::role_link::stream_output::{
     decode_messages, InboxProbe, MessageWriter, OutgoingMessage, DIRECT_ACCOUNT, FORWARD_ACCOUNT,
 };
+use crate::role_link::targets::Targets;
 use crate::role_link::trace::{TraceControl, REPORT_ACCOUNT};
 use crate::subjects::reserved::{is_delivery, THROTTLE_QUEUE};
 use crate::subjects::subject;
@@ -67,6 +69,7 @@ pub(crate) struct RouterLink {
     /// Input queued for the stream worker.
     intake: Intake,
     api: ApiGate,
+    pub(crate) targets: Targets,
     pub(crate) raft_connections: RaftConnections,
     /// Set once this node claims its groups. The keys of all groups start alike.
     pub(crate) meta_key: Option<GroupKey>,
@@ -96,6 +99,13 @@ impl RouterLink {
     /// Queues or rejects an API request.
     pub(crate) fn admit_api_request(&mut self, account: u32, request: &Record<'_>, events: &mut EventQueue) {
         self.api.admit(account, request, (&mut self.intake, events));
+    }
+
+    /// Tells the router the target that a subscription has now.
+    pub(crate) fn announce_target(&self, conns: &mut Connections, accounts: &Accounts, sub: &Sub) {
+        if let Some(address) = address_of(accounts, sub.account, &sub.subject, sub.queue.as_deref()) {
+            self.send_to_router(conns, &Control::Target { id: sub.target, address }.encode());
+        }
     }
 
     pub(crate) fn control_claims(&mut self, conns: &mut Connections, control: ClaimControl) {
@@ -286,7 +296,7 @@ impl RouterLink {
         record.is_some_and(|record| self.queue_message(conns, accounts, self.slot, &record, None, now_ns))
     }
 
-    #[inline]
+    #[inline(always)]
     fn queue_message(
         &mut self,
         conns: &mut Connections,
@@ -314,10 +324,12 @@ impl RouterLink {
             }
             self.next_delivery = record.watch.wrapping_add(1);
         }
-        let verb: &[u8] = if record.headers.is_empty() { b"RMSG " } else { b"HMSG " };
-        for part in [verb, &account.name, b" ", record.subject, b" "] {
-            conn.out.push(part);
-        }
+        let verb = if record.headers.is_empty() { b"RMSG " } else { b"HMSG " };
+        conn.out.push(verb);
+        conn.out.push(&account.name);
+        conn.out.push(b" ");
+        conn.out.push(record.subject);
+        conn.out.push(b" ");
         match borrow_at {
             Some(at) => conn.out.push_borrowed(at, record.tail.len()),
             None => conn.out.push(record.tail),
@@ -470,7 +482,7 @@ impl RouterLink {
 /// Like `is_argument`, but admits every byte that a stored subject can have, which the reply subject of a delivery carries.
 #[inline]
 fn is_reply_argument(text: &[u8]) -> bool {
-    memchr::memchr3(b' ', b'\t', b'\n', text).is_none()
+    find_separator(text, 0).is_none() || memchr::memchr3(b' ', b'\t', b'\n', text).is_none()
 }
 
 /// Returns the Raft group of a `PUBLISH` tag, or `None` for other tags.

@@ -1,7 +1,8 @@
 //! The role link between a node's router and its jetstream_node (`docs/design/roles.md#the-jetstream-link`).
 //!
 //! The link carries route frames (`RS+`, `RS-`, `RMSG`, `HMSG`) and a few [`control`] lines. The jetstream_node routes
-//! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's.
+//! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's. The
+//! router names the receiver of a frame for the stream worker (`targets`).
 
 pub mod api_gate;
 pub(crate) mod api_interest;
@@ -13,6 +14,7 @@ mod router_side;
 pub mod stream_input;
 pub mod stream_output;
 pub(crate) mod supercluster;
+pub(crate) mod targets;
 pub mod trace;
 pub(crate) mod watches;
 

@@ -67,6 +67,7 @@ pub struct Record<'a> {
 
 impl Record<'_> {
     /// Appends the encoded record. Returns false if a field is too long.
+    #[inline]
     pub fn push(&self, out: &mut Vec<u8>) -> bool {
         let (length, subject, reply) = (self.bytes() - 4, self.subject.len(), self.reply.len());
         let (Ok(length), Ok(subject), Ok(reply)) =
@@ -74,14 +75,21 @@ impl Record<'_> {
         else {
             return false;
         };
-        out.extend_from_slice(&length.to_le_bytes());
-        out.extend_from_slice(&self.tag.to_le_bytes());
-        out.extend_from_slice(&subject.to_le_bytes());
-        out.extend_from_slice(&reply.to_le_bytes());
+        let mut header = [0; HEADER_BYTES];
+        header[..4].copy_from_slice(&length.to_le_bytes());
+        header[4..8].copy_from_slice(&self.tag.to_le_bytes());
+        header[8..10].copy_from_slice(&subject.to_le_bytes());
+        header[10..12].copy_from_slice(&reply.to_le_bytes());
         // These casts cannot truncate, because the total length fits in a u32.
-        out.extend_from_slice(&(self.headers.len() as u32).to_le_bytes());
-        out.extend_from_slice(&(self.payload.len() as u32).to_le_bytes());
-        [self.subject, self.reply, self.headers, self.payload].iter().for_each(|part| out.extend_from_slice(part));
+        header[12..16].copy_from_slice(&(self.headers.len() as u32).to_le_bytes());
+        header[16..].copy_from_slice(&(self.payload.len() as u32).to_le_bytes());
+        out.extend_from_slice(&header);
+        out.extend_from_slice(self.subject);
+        out.extend_from_slice(self.reply);
+        if !self.headers.is_empty() {
+            out.extend_from_slice(self.headers);
+        }
+        out.extend_from_slice(self.payload);
         true
     }
 
@@ -91,12 +99,14 @@ impl Record<'_> {
     }
 }
 
+#[inline(always)]
 pub(super) fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (number, rest) = bytes.split_first_chunk::<N>()?;
     *bytes = rest;
     Some(*number)
 }
 
+#[inline(always)]
 fn take_slice<'a>(bytes: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     let (part, rest) = bytes.split_at_checked(length)?;
     *bytes = rest;
@@ -104,6 +114,7 @@ fn take_slice<'a>(bytes: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
 }
 
 /// Decodes one record and advances `bytes`.
+#[inline]
 pub fn decode_record<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
     let length = u32::from_le_bytes(take_array(bytes)?) as usize;
     let mut record = take_slice(bytes, length)?;

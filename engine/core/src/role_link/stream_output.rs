@@ -81,10 +81,10 @@ impl<'a> MessageWriter<'a> {
     #[inline]
     pub fn begin(out: &'a mut Vec<u8>, account: u32, watch: u64) -> Self {
         let at = out.len();
-        out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&account.to_le_bytes());
-        out.extend_from_slice(&watch.to_le_bytes());
-        out.extend_from_slice(&[0; HEADER_BYTES - 16]);
+        let mut header = [0; HEADER_BYTES];
+        header[4..8].copy_from_slice(&account.to_le_bytes());
+        header[8..16].copy_from_slice(&watch.to_le_bytes());
+        out.extend_from_slice(&header);
         Self { out, at, subject: 0, reply: 0, headers: 0, body_at: 0 }
     }
 
@@ -214,6 +214,7 @@ pub struct OutgoingMessage<'a> {
     pub(crate) tail: &'a [u8],
 }
 
+#[inline(always)]
 fn decode_message<'a>(bytes: &mut &'a [u8]) -> Option<OutgoingMessage<'a>> {
     let length = u32::from_le_bytes(take_array(bytes)?) as usize;
     let (mut record, rest) = bytes.split_at_checked(length)?;

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::monitoring::{Event, Traffic};
+use natsfleet_core::protocol::errors::CloseReason;
 use natsfleet_core::protocol::{ConnKind, ConnectOptions};
 use natsfleet_core::role_link::stream_input::{
-    records, Capacity, INBOX_GONE, INTEREST, PACKET_RESERVE_BYTES, PUBLISH, UNDELIVERED,
+    records, Capacity, DIRECT_GET, INBOX_GONE, INTEREST, PACKET_RESERVE_BYTES, PUBLISH, UNDELIVERED,
 };
 use natsfleet_core::role_link::stream_output::{push_probe, MessageWriter};
 use natsfleet_core::role_link::{CONTROL_PLANE_WATCH, RESPONDER_WATCH};
@@ -129,6 +130,23 @@ impl Node {
         taken.collect()
     }
 
+    /// Returns what the router has queued for the jetstream_node, without passing it on.
+    fn take_link_frames(&mut self) -> String {
+        output(&mut self.router, self.to_jetstream, &[])
+    }
+
+    /// Publishes to a subject, so that the role announces its target, and returns the tags that have got the message.
+    fn publish_for_tags(&mut self, subject: &str) -> Vec<u64> {
+        self.client_send(&format!("PUB {subject} 2\r\nhi\r\n"));
+        self.take_tags()
+    }
+
+    fn take_tags(&mut self) -> Vec<u64> {
+        let mut tags: Vec<u64> = self.take_records().iter().map(|record| record.tag.into()).collect();
+        tags.sort_unstable();
+        tags
+    }
+
     fn api_requests(&mut self) -> usize {
         self.run_until_idle();
         let events = std::iter::from_fn(|| self.jetstream.events().pop());
@@ -171,6 +189,97 @@ fn streams_receive_subscribed_subjects() {
     node.jetstream.unsubscribe_streams(0, b"orders.*", STORE);
     node.client_send("PUB orders.new 2\r\nhi\r\n");
     assert_eq!(node.take_records(), []);
+}
+
+#[test]
+fn frames_name_the_target_of_a_subscription_that_has_had_a_message() {
+    let mut node = Node::new();
+    node.subscribe("orders.*", STORE);
+    assert_eq!(node.publish_for_tags("orders.new"), [STORE]);
+    node.client_send(
+        "PUB orders.new r 2\r\nhi\r\nPUB orders.new 1\r\na\r\nHPUB orders.old 12 13\r\nNATS/1.0\r\n\r\nb\r\n",
+    );
+    let frames = node.take_link_frames();
+    let expected = [
+        "@1 RMSG A orders.new r 2\r\nhi\r\n",
+        "@1 RMSG A orders.new 1\r\na\r\n",
+        "@1 HMSG A orders.old 12 13\r\nNATS/1.0\r\n\r\nb\r\n",
+    ];
+    assert_eq!(frames, expected.concat());
+    for cut in 0..frames.len() {
+        let used = node.jetstream.feed(node.to_router, &frames.as_bytes()[..cut], 0, 2).used;
+        node.jetstream.feed(node.to_router, frames.as_bytes(), used, 2);
+        let received: Vec<_> =
+            node.take_records().into_iter().map(|each| (u64::from(each.tag), each.payload)).collect();
+        assert_eq!(received, [(STORE, b"hi".to_vec()), (STORE, b"a".to_vec()), (STORE, b"b".to_vec())], "{cut}");
+    }
+    // Only a role that does not match the subject again stores this.
+    node.jetstream.feed(node.to_router, b"@1 RMSG A other 0\r\n\r\n", 0, 2);
+    assert_eq!(node.take_tags(), [STORE]);
+}
+
+#[test]
+fn message_in_flight_to_an_ended_target_goes_to_the_present_subscription() {
+    let mut node = Node::new();
+    let successor = STORE + (1 << 4);
+    node.subscribe("orders.*", STORE);
+    node.publish_for_tags("orders.new");
+    node.client_send("PUB orders.new 2\r\nhi\r\n");
+    node.jetstream.unsubscribe_streams(0, b"orders.*", STORE);
+    node.subscribe("orders.*", successor);
+    assert_eq!(node.take_tags(), [successor]);
+    node.client_send("PUB orders.new 2\r\nhi\r\n");
+    node.jetstream.unsubscribe_streams(0, b"orders.*", successor);
+    assert!(node.take_tags().is_empty());
+}
+
+#[test]
+fn every_matching_subscription_gets_a_message_although_one_was_a_target() {
+    let other = STORE + (1 << 4);
+    for filter in ["orders.*", "orders.>", "orders.new"] {
+        let mut node = Node::new();
+        node.subscribe("orders.*", STORE);
+        node.publish_for_tags("orders.new");
+        node.subscribe(filter, other);
+        for _ in 0..3 {
+            assert_eq!(node.publish_for_tags("orders.new"), [STORE, other], "{filter}");
+        }
+        node.jetstream.unsubscribe_streams(0, b"orders.*", STORE);
+        assert_eq!(node.publish_for_tags("orders.new"), [other], "{filter}");
+        node.client_send("PUB orders.new 2\r\nhi\r\n");
+        assert!(node.take_link_frames().starts_with('@'), "{filter}");
+    }
+}
+
+#[test]
+fn new_router_learns_the_targets_again() {
+    let mut node = Node::new();
+    node.subscribe("orders.*", STORE);
+    node.publish_for_tags("orders.new");
+    node.jetstream.connection_lost(node.to_router, CloseReason::ClientClosed, "");
+    node.router = engine();
+    node.to_jetstream = open(&mut node.router, 1, ConnKind::JetStream);
+    node.client = open(&mut node.router, 5, ConnKind::Client);
+    node.to_router = open(&mut node.jetstream, 2, ConnKind::Router);
+    assert_eq!(node.publish_for_tags("orders.new"), [STORE]);
+    node.client_send("PUB orders.new 2\r\nhi\r\n");
+    assert_eq!(node.take_link_frames(), "@2 RMSG A orders.new 2\r\nhi\r\n");
+}
+
+#[test]
+fn member_of_a_queue_group_is_a_target_also_after_it_has_drained() {
+    let mut node = Node::new();
+    let get = u64::from(GROUP << 4 | DIRECT_GET);
+    for id in [1, 2] {
+        assert!(node.jetstream.subscribe_streams(0, b"get.>", Some(b"_sys_"), get));
+        assert_eq!(node.publish_for_tags("get.a"), [get]);
+        node.client_send("PUB get.b r 0\r\n\r\n");
+        let frame = node.take_link_frames();
+        assert_eq!(frame, format!("@{id} RMSG A get.b + r _sys_ 0\r\n\r\n"));
+        node.jetstream.feed(node.to_router, frame.as_bytes(), 0, 2);
+        assert_eq!(node.take_tags(), [get]);
+        node.jetstream.drain_stream_subscription(0, b"get.>", get);
+    }
 }
 
 #[test]

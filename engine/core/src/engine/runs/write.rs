@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use crate::engine::runs::{Run, RunMessage};
 use crate::engine::Engine;
+use crate::protocol::target::{EncodedTarget, TargetId};
 use crate::protocol::ConnKind;
 use crate::subjects::sublist::SplitPrefix;
 use crate::transport::outbuf::{OutBuf, BORROW_MIN};
@@ -32,7 +33,9 @@ impl Engine {
         let Some((slot, prefix)) = matched.split_first_prefix() else { return };
         let Some((conn, output)) = self.conns.writable(slot) else { return };
         output.ensure_buffer(&mut conn.out);
-        output.add_unflushed(push_frames(&mut conn.out, &prefix, messages, input));
+        let only_sub = matched.peers.first().and_then(|peer| self.subs.get(peer.only_sub?));
+        let target = only_sub.map_or(TargetId::NONE, |sub| sub.target).encode();
+        output.add_unflushed(push_frames(&mut conn.out, &target, &prefix, messages, input));
         output.mark_dirty(conn, slot);
         if conn.admission.permissions.is_some() {
             for message in messages {
@@ -79,10 +82,17 @@ impl Engine {
 
 /// Appends the frames, and returns the number of bytes that were copied and not borrowed.
 #[inline(never)]
-fn push_frames(out: &mut OutBuf, prefix: &SplitPrefix<'_>, messages: &[RunMessage], input: &[u8]) -> usize {
+fn push_frames(
+    out: &mut OutBuf,
+    target: &EncodedTarget,
+    prefix: &SplitPrefix<'_>,
+    messages: &[RunMessage],
+    input: &[u8],
+) -> usize {
     let pending_before = out.pending();
     let mut borrowed_bytes = 0;
     for message in messages {
+        target.push_to(out);
         if message.has_headers {
             out.push(b"H");
             out.push(prefix.after_initial);

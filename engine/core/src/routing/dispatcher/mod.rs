@@ -27,6 +27,7 @@ use crate::protocol::share::Share;
 use crate::protocol::{lists_queue, ConnKind, Message};
 use crate::role_link::api_gate::REQUEST_TAG;
 use crate::role_link::stream_input::{Record, API_READ, SOLE_API_READ};
+use crate::role_link::targets::Candidate;
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::consumer_delivery::ConsumerDelivery;
 use crate::routing::forwarding_rules::{
@@ -185,6 +186,10 @@ impl<'a> Dispatcher<'a> {
             let is_annotated = self.tracing.is_some() || self.marks.is_some() || self.check.is_some();
             let is_forwarded = match is_annotated {
                 true => self.forward_annotated(message, prefix, peer, queues),
+                // Most copies list nothing, and an iterator that is known to be empty costs nothing.
+                false if plain && remote_queues.is_empty() && share_mark.is_none() => {
+                    self.forward(message, prefix, peer, std::iter::empty())
+                }
                 false => self.forward(message, prefix, peer, queues),
             };
             if is_forwarded {
@@ -406,6 +411,7 @@ impl<'a> Dispatcher<'a> {
         let (account, kind) = (sub.account, self.conns.get(target.conn).map_or(ConnKind::Internal, |conn| conn.kind));
         let (headers, payload) = message.body.split_at(header_bytes.min(message.body.len()));
         if let Some(stream_tag) = u32::try_from(tag).ok().filter(|_| kind == ConnKind::Streams) {
+            self.router.targets.on_matched(sub.target, Candidate { sub: target.sub, tag: stream_tag });
             if !marks.is_empty() && marks::precedes_stream(marks, tag) {
                 return self.router.reject_late(account, reply);
             }

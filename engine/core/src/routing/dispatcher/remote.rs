@@ -92,6 +92,9 @@ impl Dispatcher<'_> {
             return false;
         }
         self.output.ensure_buffer(&mut conn.out);
+        if let Some(sub) = peer.only_sub.and_then(|sub| self.subs.get(sub)) {
+            sub.target.encode().push_to(&mut conn.out);
+        }
         if message.header_bytes.is_some() && stripped.is_none() && origin.is_none() {
             conn.out.push(b"H");
             conn.out.push(prefix.get(1..).unwrap_or(&[]));
@@ -159,7 +162,7 @@ impl Dispatcher<'_> {
             self.outcome.routed_bytes += body_bytes as u64;
             self.server_traffic.count_sent(conn.kind, body_bytes as u64);
         }
-        if !IS_FOR_SITE {
+        if !IS_FOR_SITE && conn.admission.permissions.is_some() {
             conn.grant_reply(ack_subject(message.reply), message.now_ns);
         }
         self.output.mark_dirty(conn, peer.conn);

@@ -65,7 +65,7 @@ impl Matcher<'_> {
             }
             match entry.weight {
                 0 => add_target(matched, subject, sub, entry),
-                _ => self.add_remote_interest((account, subject), entry, matched, |_| true),
+                _ => self.add_remote_interest((account, subject), (sub, entry), matched, |_| true),
             }
         });
     }

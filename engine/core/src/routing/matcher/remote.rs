@@ -66,9 +66,9 @@ impl Matcher<'_> {
         accepts_kind: impl Fn(ConnKind) -> bool,
     ) {
         let Some(account) = self.accounts.get(account_id) else { return };
-        self.subs.for_each_match(account, subject, |_, entry| {
+        self.subs.for_each_match(account, subject, |sub, entry| {
             if !is_claim(entry.queue.as_deref()) {
-                self.add_remote_interest((account, subject), entry, matched, &accepts_kind);
+                self.add_remote_interest((account, subject), (sub, entry), matched, &accepts_kind);
             }
         });
     }
@@ -78,12 +78,13 @@ impl Matcher<'_> {
     pub(super) fn add_remote_interest(
         &self,
         (account, subject): (&Account, &[u8]),
-        entry: &Sub,
+        (sub, entry): (u32, &Sub),
         matched: &mut MatchResult,
         accepts_kind: impl Fn(ConnKind) -> bool,
     ) {
         let conn = self.conns.get(entry.conn).filter(|conn| entry.weight > 0 && accepts_kind(conn.kind));
         let Some(conn) = conn.filter(|conn| !conn.denies_export(matched.scope, subject)) else { return };
+        let peers_before = matched.peers.len();
         if entry.queue.as_deref() == Some(THROTTLE_QUEUE) {
             matched.throttled = true;
         } else if conn.owns_placeholders {
@@ -97,6 +98,9 @@ impl Matcher<'_> {
         } else {
             let queue_interest = entry.queue.as_deref().map(|queue| (queue, entry.weight, entry.origin));
             add_peer(matched, (entry.conn, conn), (&account.name, subject), queue_interest);
+        }
+        if let Some(new_peer) = matched.peers.get_mut(peers_before).filter(|_| conn.kind == ConnKind::JetStream) {
+            new_peer.only_sub = Some(sub);
         }
     }
 }
@@ -139,9 +143,21 @@ fn peer_index(matched: &mut MatchResult, (slot, conn): (u32, &Conn), (account, s
     let prefix = matched.prefixes.get(prefix_at..).unwrap_or(&[]);
     if let Some(at) = matched.peers.iter().position(|peer| peer.conn == slot && matched.peer_prefix(peer) == prefix) {
         matched.prefixes.truncate(prefix_at);
+        if let Some(peer) = matched.peers.get_mut(at) {
+            peer.only_sub = None;
+        }
         return at;
     }
     let (prefix_at, prefix_len, cluster) = (prefix_at as u32, prefix.len() as u32, conn.cluster());
-    matched.peers.push(PeerTarget { conn: slot, kind, cluster, plain: false, draining: false, prefix_at, prefix_len });
+    matched.peers.push(PeerTarget {
+        conn: slot,
+        kind,
+        cluster,
+        plain: false,
+        draining: false,
+        only_sub: None,
+        prefix_at,
+        prefix_len,
+    });
     matched.peers.len() - 1
 }

@@ -61,6 +61,8 @@ pub struct PeerTarget {
     pub plain: bool,
     /// The interest is draining and accepts only messages already sent by other servers.
     pub draining: bool,
+    /// For the link to the jetstream_node, the ID of its interest unless several match.
+    pub only_sub: Option<u32>,
     /// Offset of the precomputed frame prefix (`RMSG account subject `) in `MatchResult::prefixes`.
     pub prefix_at: u32,
     /// Length of the prefix.
