@@ -11,7 +11,7 @@ use natsfleet_streams::store::STEP_WORK;
 use natsfleet_streams::stream::{DueSchedules, Effects};
 
 use crate::replicas::table::{Replicas, WantedJob};
-use crate::replicas::tasks::{Apply, Deliver, Entry};
+use crate::replicas::tasks::{Apply, ConsumerInput, Deliver, Entry};
 use crate::replicas::workers::{Budget, Loan, Share, Task};
 use crate::scheduler::{Event, Wait, JOBS_WORK};
 use crate::storage::wal::Raft;
@@ -26,11 +26,17 @@ fn share(work: u64, streams: usize) -> Budget {
     Budget { left: PHASE_WORK, each: (work / streams.max(1) as u64).max(SHARE_WORK_MIN) }
 }
 
-/// Entries and long reads.
+/// Input, entries and long reads.
 impl Replicas {
     /// Returns how many threads share the phases.
     pub(crate) fn threads(&self) -> usize {
         self.workers.count()
+    }
+
+    /// Passes their input to the consumers of several streams.
+    pub(crate) fn handle_consumer_input(&mut self, tasks: Vec<ConsumerInput>) {
+        let budget = share(PHASE_WORK, tasks.len());
+        self.run(tasks, budget);
     }
 
     /// Adds a stream's next entry to those that `apply_queued` applies.

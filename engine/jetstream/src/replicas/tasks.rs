@@ -1,14 +1,53 @@
-//! The steps that stream workers run in parallel: applying entries and delivering messages.
+//! The steps that stream workers run in parallel: handling the input for consumers, applying entries and delivering messages.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use natsfleet_driver::steps::Activity;
-use natsfleet_streams::stream::{Digest, Effects, Stream};
+use natsfleet_streams::stream::{Digest, Effects, InboundKind, Stream};
 
 use crate::clock::Now;
 use crate::replicas::replica::Replica;
 use crate::replicas::workers::Task;
 use crate::storage::stream_files::StreamFiles;
+
+/// Consecutive messages of one kind for one stream, in the buffer in which they have arrived.
+pub(crate) struct InputRun {
+    pub kind: InboundKind,
+    pub buffer: Arc<Vec<u8>>,
+    pub range: Range<usize>,
+}
+
+impl InputRun {
+    pub(crate) fn records(&self) -> &[u8] {
+        &self.buffer[self.range.clone()]
+    }
+}
+
+/// Passes acks, pull requests and flow control responses to the consumers of a stream.
+pub(crate) struct ConsumerInput {
+    pub group: u32,
+    pub now_ns: i64,
+    pub runs: Vec<InputRun>,
+}
+
+impl Task for ConsumerInput {
+    fn group(&self) -> u32 {
+        self.group
+    }
+
+    fn bytes(&self) -> usize {
+        self.runs.iter().map(|run| run.range.len()).sum()
+    }
+
+    /// Never pauses, because the size of the input bounds its work.
+    fn run(&mut self, replica: &mut Replica, _work: u64, effects: &mut Effects) {
+        let _step = Activity::ConsumerInput.enter_for(self.group);
+        for run in &self.runs {
+            replica.stream_mut().handle_run(run.kind, run.records(), self.now_ns, effects);
+        }
+    }
+}
 
 /// A committed entry of a stream.
 pub(crate) struct Entry {

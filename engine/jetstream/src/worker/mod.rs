@@ -4,7 +4,7 @@
 //! committed entries, and passes the responses and deliveries to the event loop as a batch. The next batch
 //! accumulates during the fsync. A large write runs on the WAL thread, and iterations continue meanwhile.
 //! Without input, the worker runs the event loop itself (`docs/design/scheduler.md#the-event-loop`).
-//! Further workers help with applying and delivering (`replicas::workers`).
+//! Further workers help with acks, applying and delivering (`replicas::workers`).
 //!
 //! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.
 //! Whatever does not fit into a step is a job (`jobs`, `docs/design/scheduler.md`).
@@ -15,6 +15,7 @@ mod commit;
 mod conversion;
 mod damage;
 mod file_checks;
+mod input;
 mod jobs;
 mod lifecycle;
 mod new_subjects;
@@ -73,7 +74,6 @@ use crate::worker::file_checks::{FileChecks, RepairContext};
 use crate::worker::lifecycle::{final_checkpoints, Lifecycle};
 use crate::worker::sourced::SourcedInput;
 use natsfleet_driver::sys::lock;
-use natsfleet_driver::StreamExchange;
 
 /// The sum of the budgets of an iteration's phases.
 const ITERATION_WORK: u64 = 4 * PHASE_WORK + 2 * JOBS_WORK;
@@ -275,10 +275,7 @@ impl StreamWorker {
         }
         self.receive_signals();
         self.renew_output();
-        for messages in inbox.intake {
-            self.dispatch(&messages);
-            self.exchange.recycle(messages);
-        }
+        self.take_input(inbox.intake);
         for request in inbox.requests {
             self.execute(request);
         }
