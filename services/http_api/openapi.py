@@ -36,7 +36,7 @@ _PATH_PARAMETERS: Final = {
 }
 _HEADERS: Final = {
     "Idempotency-Key": "The message ID. A stream stores each only once within its duplicate window.",
-    "Last-Event-ID": "Resume after this event.",
+    "Last-Event-ID": "Resume after the event with this ID, or after this sequence.",
     "If-Match": 'The revision that is required, such as `"7"`, or `*` for any.',
     "If-None-Match": "The revisions that are not wanted, or `*` for all.",
     "Range": "One range, such as `bytes=0-1023`.",

@@ -27,6 +27,7 @@ class Callers:
         self._turns = itertools.count()
         self.acked = {}
         self.received = []
+        self._last_id = ""
         self.is_publishing = True
         self.is_reading = True
         self._lock = threading.Lock()
@@ -59,12 +60,11 @@ class Callers:
         while self.is_reading:
             with self._connect() as api:
                 try:
-                    with api.events(
-                        "streams/S/messages?wait=1", headers={"Last-Event-ID": str(len(self.received))}
-                    ) as events:
+                    with api.events("streams/S/messages?wait=1", headers={"Last-Event-ID": self._last_id}) as events:
                         for event in events:
                             if event.name == "message" and event.data is not None:
-                                self.received.append((event.id, event.data["data"]))
+                                self.received.append((event.seq, event.data["data"]))
+                            self._last_id = event.id or self._last_id
                 except (httpx.TransportError, AssertionError):
                     pace_blocking(0.05, why="a pause before the next attempt")
 

@@ -19,8 +19,12 @@ class Event(NamedTuple):
     """A server-sent event. `data` is None if it only moves the position."""
 
     name: str
-    id: int | None
+    id: str
     data: Any
+
+    @property
+    def seq(self) -> int:
+        return int(self.id.partition("-")[0])
 
 
 def parse_events(lines: Iterator[str]) -> Iterator[Event]:
@@ -30,8 +34,7 @@ def parse_events(lines: Iterator[str]) -> Iterator[Event]:
         if value:
             fields[name] = value
         elif fields and not line:
-            event_id = int(fields["id"]) if "id" in fields else None
-            yield Event(fields.get("event", "message"), event_id, json.loads(fields.get("data", "null")))
+            yield Event(fields.get("event", "message"), fields.get("id", ""), json.loads(fields.get("data", "null")))
             fields = {}
 
 

@@ -109,7 +109,8 @@ async def delete_key(call: Call) -> None:
 async def list_keys(call: Call) -> None:
     """List the keys of a bucket, or watch their changes.
 
-    The ID of an event is its revision, so a watch that returns with `Last-Event-ID` misses no change that is still stored.
+    A watch that returns with `Last-Event-ID` misses no change that is still stored. It gets 409 if the bucket has another
+    history by then.
     """
     query = call.query(ListQuery)
     bucket = _open(call)

@@ -21,7 +21,7 @@ from natsfleet.http_api.web.problems import Problem, ProblemType
 from natsfleet.shared.client.redrive.letters import StoredMessage
 from natsfleet.shared.operations import messages
 from natsfleet.shared.operations.names import check_filter
-from natsfleet.shared.operations.readers import Selection
+from natsfleet.shared.operations.readers import Position, Selection
 
 MESSAGE_HEADERS: Final = ("Nats-Subject", "Nats-Sequence", "Nats-Time-Stamp")
 _SEQUENCE_DIGITS_MAX: Final = 18
@@ -54,14 +54,14 @@ def _read_sequence(call: Call) -> int:
 async def follow_stream(call: Call) -> None:
     """Send a stream's messages in order, and then the new ones as they are stored.
 
-    The ID of an event is the sequence of its message, so a caller that returns with `Last-Event-ID` misses nothing.
+    A caller that returns with `Last-Event-ID` misses nothing. It gets 409 if the stream has another history by then.
     """
     query = call.query(FollowQuery)
     selection = Selection(
         stream=call.path("stream"),
         subject=query.subject and check_filter(query.subject),
         start=query.start,
-        after=read_last_event_id(call, query.after or None),
+        after=read_last_event_id(call, Position(seq=query.after) if query.after else None),
     )
     await follow(call, query, selection, describe_message)
 

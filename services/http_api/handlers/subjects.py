@@ -30,12 +30,15 @@ class RequestQuery(Query, frozen=True, kw_only=True):
 class PublishQuery(RequestQuery, frozen=True, kw_only=True):
     ack: Annotated[
         Literal["auto", "always", "never"],
-        Meta(description="Whether to wait for a stream's ack. `auto` waits if a stream stores the subject."),
+        Meta(
+            description="`auto` publishes only to a stream that the node knows of, and returns its ack. "
+            "`always` publishes in any case, and waits for an ack. `never` waits for none."
+        ),
     ] = "auto"
 
 
 class Accepted(Struct, frozen=True):
-    """The message has gone to the subject's subscribers, if there are any."""
+    """No stream has confirmed that it has stored the message."""
 
     acknowledged: bool
 
@@ -61,7 +64,7 @@ def _encode_headers(call: Call) -> bytes:
 
 
 async def publish(call: Call) -> None:
-    """Publish the body. If a stream stores the subject, the response is its ack."""
+    """Publish the body. Unless `ack` is `never`, the request succeeds only once a stream has taken the message."""
     query = call.query(PublishQuery)
     headers = _encode_headers(call)
     message = publishing.Outgoing(call.path("subject"), await call.read_payload(), headers, query.timeout)
@@ -147,7 +150,7 @@ ENDPOINTS: Final = (
         takes_bytes=True,
         responses={
             200: Response(text="A stream has stored the message.", json=publishing.Ack),
-            202: Response(text="The message is published, and no stream has acknowledged it.", json=Accepted),
+            202: Response(text="The message is published with `ack=never`, or staged in a batch.", json=Accepted),
         },
     ),
     Endpoint(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import re
 from base64 import b64encode
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -18,13 +19,16 @@ from natsfleet.http_api.web.headers import group_headers, split_block
 from natsfleet.http_api.web.problems import Problem, ProblemType, to_problem
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.redrive.letters import StoredMessage
-from natsfleet.shared.operations.readers import BATCH_MESSAGES, Selection, open_reader
+from natsfleet.shared.operations.readers import BATCH_MESSAGES, IDENTITY_PATTERN, Position, Selection, open_reader
 from natsfleet.shared.wire.lines import printable
 
 KEEP_ALIVE_S: Final = 15.0
 """A comment follows this much silence, so that proxies keep the connection and a lost client is noticed."""
 SEQUENCE_MAX: Final = 10**18
 _EVENT_FIELDS: Final = b"Content-Type: text/event-stream\r\nX-Accel-Buffering: no\r\n"
+_EVENT_ID: Final = re.compile(
+    rf"(?P<seq>[0-9]{{1,18}})(-(?P<identity>{IDENTITY_PATTERN})-(?P<time>[0-7]?[0-9a-f]{{1,15}})(?P<end>-end)?)?"
+)
 
 Encoding: TypeAlias = Literal["utf-8", "base64"]
 
@@ -94,15 +98,15 @@ class Events:
         """How long to wait for the next message."""
         return min(max(self._end_s - self._clock(), 0), KEEP_ALIVE_S)
 
-    def add_message(self, data: object, *, seq: int | None = None) -> None:
+    def add_message(self, data: object, *, position: Position | None = None) -> None:
         self._left -= 1
-        if seq is not None:
-            self._lines.append(b"id: %d\n" % seq)
+        if position is not None:
+            self._lines.append(b"id: %b\n" % _encode_id(position))
         self._lines.append(b"data: %b\n\n" % msgspec.json.encode(data))
 
-    def add_position(self, seq: int) -> None:
+    def add_position(self, position: Position) -> None:
         """Tell the client where to resume, without an event."""
-        self._lines.append(b"id: %d\n\n" % seq)
+        self._lines.append(b"id: %b\n\n" % _encode_id(position))
 
     def add_notice(self, name: bytes, data: bytes) -> None:
         self._lines.append(b"event: %b\ndata: %b\n\n" % (name, data))
@@ -128,14 +132,24 @@ async def send_events(call: Call, query: EventsQuery) -> AsyncIterator[Events]:
     call.finish()
 
 
-def read_last_event_id(call: Call, default: int | None) -> int | None:
+def _encode_id(position: Position) -> bytes:
+    suffix = b"" if position.is_message else b"-end"
+    return b"%d-%b-%x%b" % (position.seq, position.identity.encode(), position.time_ns, suffix)
+
+
+def read_last_event_id(call: Call, default: Position | None) -> Position | None:
     """The header wins, because a client that reconnects repeats its first URL."""
     text = call.headers.get(b"last-event-id", b"").strip()
     if not text:
         return default
-    if not text.isdigit() or len(text) >= len(str(SEQUENCE_MAX)):
-        raise Problem(ProblemType.INVALID, "Last-Event-ID must be the ID of an event, which is a sequence")
-    return int(text)
+    found = _EVENT_ID.fullmatch(text.decode(errors="replace"))
+    if found is None:
+        raise Problem(ProblemType.INVALID, "Last-Event-ID must be the ID of an event, or a sequence")
+    seq = int(found["seq"])
+    if found["time"] is None:
+        return Position(seq=seq)
+    is_message = seq > 0 and found["end"] is None
+    return Position(seq=seq, identity=found["identity"], time_ns=int(found["time"], 16), is_message=is_message)
 
 
 async def follow(call: Call, query: EventsQuery, selection: Selection, show: Callable[[StoredMessage], object]) -> None:
@@ -148,8 +162,8 @@ async def follow(call: Call, query: EventsQuery, selection: Selection, show: Cal
                 events.add_position(reader.position)
             is_announced = False
             while True:
-                for stored in messages:
-                    events.add_message(show(stored), seq=stored.seq)
+                for stored, position in messages:
+                    events.add_message(show(stored), position=position)
                 if reader.has_caught_up and not is_announced:
                     is_announced = True
                     events.add_notice(b"caught-up", b"{}")

@@ -130,6 +130,9 @@ _BY_ERROR: Final[dict[type[CommandError], ProblemType]] = {
     errors.ConflictError: ProblemType.CONFLICT,
     errors.DamagedError: ProblemType.DAMAGED,
     errors.UnavailableError: ProblemType.UNAVAILABLE,
+    errors.NoStreamError: ProblemType.NOT_FOUND,
+    errors.UnknownStreamError: ProblemType.UNAVAILABLE,
+    errors.SilentStreamError: ProblemType.CONFLICT,
     errors.IncompleteError: ProblemType.INCOMPLETE,
 }
 _BY_ERR_CODE: Final[dict[int, ProblemType]] = {

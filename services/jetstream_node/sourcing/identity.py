@@ -13,7 +13,6 @@ The stream worker finds a lost tail, from the history that a natsfleet origin se
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from msgspec import Struct
@@ -22,15 +21,13 @@ from natsfleet.jetstream_node.schema.config import ConsumerConfig
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.streams.registry import Stream
 from natsfleet.shared.wire.base62 import short_hash
-from natsfleet.shared.wire.copy_requests import CopyRequest
+from natsfleet.shared.wire.copy_requests import IDENTITY_HEADER, CopyRequest, parse_identity
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.lines import encode_headers, escape
 
 _DIFFERS_FROM: Final = "differs from "
 UNKNOWN: Final = "unknown"
 """Placeholder that matches no stream."""
-_HEADER: Final = "Nats-Stream-Identity"
-_HEADER_REGEX: Final = re.compile(rb"(?im)^nats-stream-identity:([^\r\n]*)\r?$")
 
 
 class HistoryChange(Struct, frozen=True, kw_only=True):
@@ -72,12 +69,6 @@ def compute_identity(stream: Stream) -> str:
     return short_hash(stream.created)
 
 
-def parse_identity(headers: bytes) -> str | None:
-    """Return the identity in a header block, or None if the header is absent."""
-    found = _HEADER_REGEX.search(headers)
-    return found[1].strip(b" ").decode(errors="replace") if found else None
-
-
 def check_identity(stream: Stream, config: ConsumerConfig, headers: bytes) -> None:
     """Raise ApiError if the requesting mirror or source expects a different stream identity."""
     if (config.direct or config.sourcing) and parse_identity(headers) not in (None, "", compute_identity(stream)):
@@ -88,7 +79,7 @@ def check_identity(stream: Stream, config: ConsumerConfig, headers: bytes) -> No
 
 def build_identity_header(expected: str, *, copy: CopyRequest | None = None) -> bytes:
     """Build the headers of a create or reset request for a sourcing consumer."""
-    fields = {_HEADER: escape(expected) or UNKNOWN}
+    fields = {IDENTITY_HEADER: escape(expected) or UNKNOWN}
     if copy is not None:
         fields |= copy.to_header()
     return encode_headers(fields)

@@ -6,7 +6,7 @@ import re
 from typing import Final
 
 from natsfleet.jetstream_node.schema.errors import ApiError
-from natsfleet.jetstream_node.sourcing.identity import parse_identity
+from natsfleet.shared.wire.copy_requests import parse_identity
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import ErrorInfo
 

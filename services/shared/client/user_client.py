@@ -75,9 +75,7 @@ class ReplyFrom:
     ANYBODY: Final = ""
     NOBODY: Final = "$N"
     STREAM: Final = "$S"
-    """The message keeps its reply subject if a stream would acknowledge it."""
-    STREAM_ONLY: Final = "$O"
-    """Like `STREAM`, but the message is not published if the router knows no stream for it."""
+    """The message is published only if the router knows a stream that would acknowledge it."""
 
 
 class Outcome(Enum):
@@ -87,8 +85,7 @@ class Outcome(Enum):
     REFUSED = b"refused"
     LIMITED = b"limited"
     NO_STREAM = b"no_stream"
-    WITHDRAWN = b"withdrawn"
-    OFFLINE = b"offline"
+    NO_ACK = b"no_ack"
     NO_INBOX = b"no_inbox"
 
 

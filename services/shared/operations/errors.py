@@ -29,5 +29,17 @@ class UnavailableError(CommandError):
     """Nothing was changed, and a later attempt may succeed."""
 
 
+class NoStreamError(NotFoundError):
+    """Nothing was published, because JetStream knows no stream for the subject."""
+
+
+class UnknownStreamError(UnavailableError):
+    """Nothing was published, because the node knows no stream for the subject and cannot ask JetStream."""
+
+
+class SilentStreamError(ConflictError):
+    """Nothing was published, because the subject's stream would not acknowledge it."""
+
+
 class IncompleteError(CommandError):
     """Only the first part of a change has taken effect."""

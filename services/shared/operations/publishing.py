@@ -7,7 +7,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from natsfleet.shared.client.client import RequestError
 from natsfleet.shared.client.jetstream import ApiError
 from natsfleet.shared.client.notes import Notes
 from natsfleet.shared.client.user_client import (
@@ -20,7 +19,15 @@ from natsfleet.shared.client.user_client import (
     UserClient,
 )
 from natsfleet.shared.operations.api import TIMEOUT_S, Lookups, build_change_error
-from natsfleet.shared.operations.errors import ConditionError, ConflictError, NotFoundError, UnavailableError
+from natsfleet.shared.operations.errors import (
+    ConditionError,
+    ConflictError,
+    NoStreamError,
+    NotFoundError,
+    SilentStreamError,
+    UnavailableError,
+    UnknownStreamError,
+)
 from natsfleet.shared.operations.names import check_subject
 from natsfleet.shared.wire.client_protocol import Message
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
@@ -30,12 +37,9 @@ from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 _WRONG_SEQUENCE: Final = (ErrorCode.WRONG_LAST_SEQUENCE, ErrorCode.WRONG_LAST_SEQUENCE_IN_BATCH)
 _WITHOUT_JETSTREAM: Final = (ErrorCode.NOT_ENABLED_FOR_ACCOUNT, ErrorCode.ACCOUNT_NOT_FOUND)
 _NO_STREAM_TEXT: Final = "no stream has taken the message"
+_UNACKED_HINT: Final = "use ack=never to publish without a confirmation"
+_UNKNOWN_HINT: Final = f"{_UNACKED_HINT}, or ack=always for a stream of a nats-server in another domain"
 
-_UNSTORED: Final = Notes[bool](lifetime_s=2, count_max=1024)
-"""The subjects for which JetStream has named no stream.
-
-The router hears of a stream that takes one later, but not from nats-server, release 1.2.0 or a node that is cut off.
-"""
 _MAY_NOT_ASK: Final = Notes[bool](lifetime_s=3600, count_max=1)
 """Keeps a user who may not list streams from causing a permissions violation with every new subject."""
 
@@ -114,36 +118,29 @@ async def _offer(client: UserClient, message: Outgoing, reply_from: str) -> Ack 
             is_wanted=reader.accept,
         )
     except NoRespondersError:
-        return Outcome.OFFLINE
+        raise UnavailableError(_NO_STREAM_TEXT) from None
     return answer if isinstance(answer, Outcome) else reader.take()
 
 
-async def publish(client: UserClient, message: Outgoing) -> Ack | None:
-    """Return the ack if a stream stores the subject. Otherwise publish without a reply subject, and return None."""
+async def publish(client: UserClient, message: Outgoing) -> Ack:
+    """Publish only if the router or JetStream knows a stream for the subject, and return its ack."""
     subject = check_subject(message.subject)
-    is_settled = not client.info.jetstream or _UNSTORED.get(client, subject)
-    answer = await _offer(client, message, ReplyFrom.STREAM if is_settled else ReplyFrom.STREAM_ONLY)
+    answer = await _offer(client, message, ReplyFrom.STREAM)
     if isinstance(answer, Ack):
         return answer
-    if answer is Outcome.NO_STREAM or answer is Outcome.WITHDRAWN:
-        is_stored = await _ask_whether_stored(client, subject)
-        if is_stored:
-            return await publish_acked(client, message)
-        if answer is Outcome.NO_STREAM:
-            _UNSTORED.set(client, subject, True)
-            answer = await _offer(client, message, ReplyFrom.STREAM)
-        elif is_stored is not None:
-            answer = await _offer(client, message, ReplyFrom.NOBODY)
-    if isinstance(answer, Ack):
-        return answer
-    if answer is not Outcome.DONE:
-        raise UnavailableError(f"{_NO_STREAM_TEXT}, although one had this subject until recently")
-    return None
+    if answer is Outcome.NO_ACK:
+        raise SilentStreamError(f"the stream of {subject!r} acknowledges no messages; {_UNACKED_HINT}")
+    is_stored = await _ask_whether_stored(client, subject)
+    if is_stored is None:
+        raise UnknownStreamError(f"this node cannot tell whether a stream stores {subject!r}; {_UNKNOWN_HINT}")
+    if not is_stored:
+        raise NoStreamError(f"no stream that this node knows of stores {subject!r}; {_UNKNOWN_HINT}")
+    return await publish_acked(client, message)
 
 
 async def _ask_whether_stored(client: UserClient, subject: str) -> bool | None:
-    """JetStream also knows the streams that are offline. Return None if the user may not ask."""
-    if _MAY_NOT_ASK.get(client, ""):
+    """JetStream also knows the streams that are offline. Return None if the user or this node cannot ask."""
+    if not client.info.jetstream or _MAY_NOT_ASK.get(client, ""):
         return None
     try:
         names = await Lookups(client).read(_Names, "STREAM.NAMES", {"subject": subject})
@@ -169,8 +166,6 @@ async def publish_to_stream(client: UserClient, message: Outgoing) -> Ack:
     try:
         return await publish_acked(client, message)
     except UnavailableError:
-        if not client.info.jetstream:
-            raise
         is_stored = await _ask_whether_stored(client, message.subject)
         if is_stored is False:
             raise NotFoundError(f"no stream that this node can reach stores {message.subject!r}") from None
@@ -206,11 +201,11 @@ async def publish_unacked(client: UserClient, message: Outgoing) -> None:
 
 async def store(client: UserClient, stream: str, message: Outgoing, *, what: str) -> Ack:
     """Publish to a subject of `stream`, and tell why if it cannot take the message. Errors call the message `what`."""
-    answer = await _offer(client, message, ReplyFrom.STREAM_ONLY)
+    answer = await _offer(client, message, ReplyFrom.STREAM)
     if isinstance(answer, Ack):
         return answer
-    if answer is Outcome.DONE:
-        raise RequestError(f"{stream} acknowledges no messages")
+    if answer is Outcome.NO_ACK:
+        raise SilentStreamError(f"{stream} acknowledges no messages")
     try:
         origin = (await Lookups(client).stream(stream)).config.get("mirror")
     except DeniedError:

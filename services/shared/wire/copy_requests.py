@@ -21,10 +21,15 @@ PROBE_BODY: Final = b'["probe"]'
 _HISTORY_KEY: Final = "_nats.fleet.history"
 _REMOVALS_KEY: Final = "_nats.fleet.removals"
 _FULL_KEY: Final = "_nats.fleet.full"
+POSITION_KEY: Final = "_nats.fleet.position"
+"""Has the last sequence that a source in another domain has copied. A site answers with its own message there."""
 _VALUE: Final = re.compile(r"[a-z0-9]{1,20}")
 _KEYS: Final = (_HISTORY_KEY, _REMOVALS_KEY, _FULL_KEY)
 _HEADER: Final = "Natsfleet-Copy"
 _HEADER_REGEX: Final = re.compile(rb"(?m)^%b:([^\r\n]*)" % _HEADER.encode())
+IDENTITY_HEADER: Final = "Nats-Stream-Identity"
+"""Tells a stream from the earlier ones of its name. The response to a consumer request has it if the request does."""
+_IDENTITY_REGEX: Final = re.compile(rb"(?im)^nats-stream-identity:([^\r\n]*)\r?$")
 
 
 class CopyRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -46,6 +51,12 @@ def parse_copy_request(headers: bytes) -> CopyRequest | None:
         return decode_json(found[1], CopyRequest)
     except InvalidJsonError:
         return None
+
+
+def parse_identity(headers: bytes) -> str | None:
+    """Return the identity in a header block, or None if the header is absent."""
+    found = _IDENTITY_REGEX.search(headers)
+    return found[1].strip(b" ").decode(errors="replace") if found else None
 
 
 def build_copy_metadata(*, removals: str, is_full: bool) -> dict[str, str]:

@@ -72,7 +72,7 @@ def test_keys_are_listed_and_watched_also_in_a_mirror(api):
     assert problem_type(api.put("kv/copy/b")) == "409 conflict"
     with api.events("kv/listed?watch=true&filter=a.*&limit=3") as events:
         api.put("kv/listed/a.3")
-        changes = [(event.id, event.data["key"], event.data["operation"]) for event in only_messages(events)]
+        changes = [(event.seq, event.data["key"], event.data["operation"]) for event in only_messages(events)]
     assert changes == [(2, "a.1", "put"), (5, "a.2", "delete"), (6, "a.3", "put")]
 
 

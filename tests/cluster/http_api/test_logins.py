@@ -12,7 +12,7 @@ from tests.kit.identity_provider import SigningKey, key_set, usual_claims
 
 
 def publish(api, token="", **headers):
-    return api.post("subjects/a", headers=headers | ({"Authorization": f"Bearer {token}"} if token else {}))
+    return api.post("subjects/a?ack=never", headers=headers | ({"Authorization": f"Bearer {token}"} if token else {}))
 
 
 def test_pages_of_other_origins_are_refused(api):

@@ -30,13 +30,17 @@ def test_publish_returns_the_ack_and_stores_an_id_once(api):
         assert problem_type(response) == "404 not-found"
 
 
-def test_subject_without_a_stream_gets_a_plain_message(api):
+def test_default_succeeds_only_with_an_ack(api):
+    """A subscriber proves nothing, because the subject's stream may be behind a leafnode that is down."""
     api.create_stream("GONE")
     api.jetstream("STREAM.DELETE.GONE")
     api.create_stream("QUIET", no_ack=True)
-    for subject in "core.a", "GONE.a", "QUIET.a":
+    for subject, refusal in ("core.a", "404 not-found"), ("GONE.a", "404 not-found"), ("QUIET.a", "409 conflict"):
+        assert problem_type(api.post(f"subjects/{subject}")) == refusal
         with api.events(f"subjects/{subject}?limit=1") as events:
-            assert api.post(f"subjects/{subject}", content=b"\xff").status_code == 202
+            refused = api.post(f"subjects/{subject}", content=b"unpublished")
+            assert problem_type(refused) == refusal and "ack=never" in refused.json()["detail"]
+            assert api.post(f"subjects/{subject}?ack=never", content=b"\xff").status_code == 202
             [event] = events
         assert event.data == {"subject": subject, "headers": {}, "data": "/w==", "encoding": "base64"}
     api.create_stream("core")
@@ -55,7 +59,7 @@ def test_ack_comes_through_a_mapping_and_an_import(api, server):
     assert api.post("subjects/alias.a").json()["stream"] == "MAPPED"
     with ApiClient(server, "plain") as plain:
         assert plain.post("subjects/IMPORTED.a").json()["stream"] == "IMPORTED"
-        assert plain.post("subjects/elsewhere").status_code == 202
+        assert problem_type(plain.post("subjects/elsewhere")) == "404 not-found"
     assert (
         api.get("streams/IMPORTED/messages/1").headers["Nats-Header-Natsfleet-Publisher"] == "account=PLAIN&user=plain"
     )
@@ -64,7 +68,7 @@ def test_ack_comes_through_a_mapping_and_an_import(api, server):
 def test_user_without_an_inbox_gets_no_success_for_an_unconfirmed_message(api, server):
     api.create_stream("HOOKS")
     with ApiClient(server, "hook") as hook:
-        assert hook.post("subjects/hooks.a").status_code == 202
+        assert problem_type(hook.post("subjects/hooks.a")) == "503 unavailable"
         assert problem_type(hook.post("subjects/HOOKS.a")) == "403 denied"
         assert hook.post("subjects/HOOKS.a?ack=never").status_code == 202
     assert api.post("subjects/HOOKS.a").json()["seq"] == 2
@@ -73,7 +77,9 @@ def test_user_without_an_inbox_gets_no_success_for_an_unconfirmed_message(api, s
 def test_refusal_reaches_only_its_own_request(api, server):
     api.create_stream("OWN")
     with ApiClient(server, "own", headers={"Nats-Inbox-Prefix": "_INBOX_own"}) as own, ThreadPoolExecutor(8) as pool:
-        statuses = pool.map(lambda subject: own.post(f"subjects/{subject}").status_code, ["OWN.a", "own.denied"] * 30)
+        statuses = pool.map(
+            lambda path: own.post(f"subjects/{path}").status_code, ["OWN.a", "own.denied?ack=always"] * 30
+        )
         assert list(statuses) == [200, 403] * 30
     assert api.count_messages("OWN") == 30
 
@@ -107,7 +113,7 @@ def test_request_returns_the_reply_or_its_error(api, headers, status):
         asking = pool.submit(api.post, "requests/service", content=b"question")
         [event] = events
         fields = {f"Nats-Header-{name}": value for name, value in headers.items()}
-        api.post(f"subjects/{event.data['reply']}", content=b"answer", headers=fields)
+        api.post(f"subjects/{event.data['reply']}?ack=never", content=b"answer", headers=fields)
         assert (event.data["data"], asking.result().status_code) == ("question", status)
         assert b"answer" in asking.result().content
     if status == 502:
@@ -129,11 +135,11 @@ def test_event_stream_resumes_after_its_last_id(api):
         position = next(events).id
     for number in range(6):
         api.post(f"subjects/LOG.{number % 2}", content=bytes(1 << 20) if number == 2 else b"")
-    with api.events("streams/LOG/messages?start=new&subject=LOG.0", headers={"Last-Event-ID": str(position)}) as events:
-        assert [event.id for event in islice(only_messages(events), 3)] == [2, 4, 6]
+    with api.events("streams/LOG/messages?start=new&subject=LOG.0", headers={"Last-Event-ID": position}) as events:
+        assert [event.seq for event in islice(only_messages(events), 3)] == [2, 4, 6]
         assert next(events).name == "caught-up"
         api.post("subjects/LOG.0")
-        assert next(events).id == 8
+        assert next(events).seq == 8
     eventually_blocking(lambda: not api.jetstream("CONSUMER.NAMES.LOG")["consumers"])
     assert problem_type(api.get("streams/NONE/messages")) == "404 not-found"
 
@@ -180,6 +186,6 @@ def test_upgrade_and_pipelining_lose_no_body(api, server):
     assert exchange(server, upgrading + chunked).count(b"HTTP/1.1 200") == 2
     assert [api.get(f"streams/RAW/messages/{seq}").content for seq in (1, 2)] == [b"one", b"two"]
     old = head.replace(b"POST /v1/subjects/RAW.a HTTP/1.1", b"GET /v1/streams/RAW/messages?limit=1 HTTP/1.0")
-    assert exchange(server, old + b"\r\n").partition(b"\r\n\r\n")[2].startswith(b"id: 1\n")
+    assert exchange(server, old + b"\r\n").partition(b"\r\n\r\n")[2].startswith(b"id: 1-")
     assert exchange(server, b"nonsense\r\n\r\n").startswith(b"HTTP/1.1 400")
     assert exchange(server, (head + b"Long: ").ljust((128 << 10) + 1, b"a")).startswith(b"HTTP/1.1 431")

@@ -35,7 +35,7 @@ def reads(stream, subject=""):
 
 
 OPERATIONS = {
-    "publish": Operation("POST", "subjects/core", [["core"]], subscribes=""),
+    "publish": Operation("POST", "subjects/core?ack=never", [["core"]], subscribes=""),
     "publish without an ack": Operation("POST", "subjects/S.a?ack=never", [["S.a"]], subscribes=""),
     "store": Operation("POST", "subjects/S.a", [["S.a"]]),
     "request": Operation("POST", f"requests/{API}.INFO", [[f"{API}.INFO"]]),

@@ -31,7 +31,7 @@ def test_reader_that_replaces_its_consumer_notices_a_stream_that_began_anew(flee
             api.create_stream("RESET")
             for _ in range(6):
                 api.post("subjects/RESET.a")
-            assert [event.id for event in only_messages(kept)] == [1, 2, 3, 4, 5, 6]
+            assert [event.seq for event in only_messages(kept)] == [1, 2, 3, 4, 5, 6]
             *_, last = reset
     assert (last.name, last.data["status"]) == ("problem", 409)
 
@@ -54,7 +54,7 @@ def test_stream_that_limits_its_consumers_can_be_followed(api):
     api.create_stream("BRIEF", consumer_limits={"inactive_threshold": 5 * 10**9})
     api.post("subjects/BRIEF.a")
     with api.events("streams/BRIEF/messages?limit=1") as events:
-        assert [event.id for event in only_messages(events)] == [1]
+        assert [event.seq for event in only_messages(events)] == [1]
 
 
 def test_atomic_batch_is_accepted_and_then_acknowledged(api):

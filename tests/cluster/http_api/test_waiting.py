@@ -1,17 +1,13 @@
-"""How long the role waits for a slow client, and how long it trusts that no stream stores a subject."""
+"""How long the role waits for a slow client."""
 
 import asyncio
 import socket
-from types import SimpleNamespace
 
 import pytest
 import uvicorn
 from uvicorn.server import ServerState
 
 from natsfleet.http_api.web import connection
-from natsfleet.shared.client import notes
-from natsfleet.shared.client.user_client import Outcome, ReplyFrom
-from natsfleet.shared.operations import publishing
 from tests.kit.eventually import pace
 
 CHECK_S = 0.05
@@ -56,32 +52,3 @@ async def download(pauses_s):
 def test_only_a_client_that_reads_nothing_is_cut_off(monkeypatch, pauses_s, is_served):
     monkeypatch.setattr(connection, "CHECK_S", CHECK_S)
     assert asyncio.run(download(pauses_s)) == is_served
-
-
-class UninformedClient:
-    """Its router hears of no stream, as if all were on nodes of release 1.2.0."""
-
-    info = SimpleNamespace(jetstream=True)
-
-    async def offer(self, *_, reply_from, **__):
-        return Outcome.NO_STREAM if reply_from == ReplyFrom.STREAM_ONLY else Outcome.DONE
-
-
-def test_stream_that_no_router_announces_is_found_within_seconds(monkeypatch):
-    world = SimpleNamespace(now_s=0, has_stream=False)
-    ack = publishing.Ack("S", 1)
-
-    async def ask(*_):
-        return world.has_stream
-
-    async def store(*_):
-        return ack
-
-    monkeypatch.setattr(notes, "time", SimpleNamespace(monotonic=lambda: world.now_s))
-    monkeypatch.setattr(publishing, "_ask_whether_stored", ask)
-    monkeypatch.setattr(publishing, "publish_acked", store)
-    client = UninformedClient()
-    assert asyncio.run(publishing.publish(client, publishing.Outgoing("a"))) is None
-    world.has_stream = True
-    world.now_s = 3
-    assert asyncio.run(publishing.publish(client, publishing.Outgoing("a"))) == ack

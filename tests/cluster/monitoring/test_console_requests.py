@@ -129,7 +129,7 @@ async def test_publish_reports_what_the_stream_answered(console, js, fleet):
     assert "duplicate of sequence 1" in (await console.ask("publish", **message))["outcome"]
     assert "maximum messages" in await console.refusal("publish", subject="FULL.a", confirmed=True)
     assert b64decode((await js.api("STREAM.MSG.GET.FULL", seq=1))["message"]["data"]) == b"\r\0"
-    assert "No stream acknowledges" in (await console.ask("publish", subject="QUIET.a", confirmed=True))["outcome"]
+    assert "No stream has acknowledged" in (await console.ask("publish", subject="QUIET.a", confirmed=True))["outcome"]
     async with raw_client(fleet["n1"]) as subscriber:
         await subscriber.connect()
         await subscriber.subscribe("core")

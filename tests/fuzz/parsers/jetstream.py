@@ -25,13 +25,13 @@ from natsfleet.jetstream_node.rpc import messages
 from natsfleet.jetstream_node.schema.config import ConsumerConfig, StreamConfig, encode_config
 from natsfleet.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from natsfleet.jetstream_node.schema.errors import ApiError
-from natsfleet.jetstream_node.sourcing.identity import parse_identity
 from natsfleet.jetstream_node.storage.node_file import parse_node_file
 from natsfleet.jetstream_node.streams import validation as streams
 from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
 from natsfleet.shared.config.options.accounts import AccountJetStream
 from natsfleet.shared.config.options.jetstream import JetStreamLimits
 from natsfleet.shared.engine import commands, queries
+from natsfleet.shared.wire.copy_requests import parse_identity
 from natsfleet.shared.wire.go_json.decoding import from_json
 from natsfleet.shared.wire.go_json.encoding import to_json
 from natsfleet.shared.wire.go_json.fields import JsonObject

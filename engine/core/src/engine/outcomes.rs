@@ -23,10 +23,8 @@ enum Outcome {
     Limited,
     /// The message is not published, because the router knows no stream for it.
     NoStream,
-    /// The message is not published; see [`Storing::Withdrawn`].
-    Withdrawn,
-    /// The message is not published; see [`Storing::WithdrawnElsewhere`].
-    Offline,
+    /// The message is not published, because its stream would not acknowledge it.
+    NoAck,
     /// The message is not published, because the client would not receive the ack.
     NoInbox,
 }
@@ -38,8 +36,7 @@ impl Outcome {
             Self::Refused => b"refused",
             Self::Limited => b"limited",
             Self::NoStream => b"no_stream",
-            Self::Withdrawn => b"withdrawn",
-            Self::Offline => b"offline",
+            Self::NoAck => b"no_ack",
             Self::NoInbox => b"no_inbox",
         }
     }
@@ -94,14 +91,13 @@ impl Engine {
         }
     }
 
-    /// The end of the reply subject says whom it is for. With `$N` it is for nobody. With `$S` and `$O` it is for a
-    /// stream, and with `$O` the message is published only if there is one.
+    /// The end of the reply subject says whom it is for. With `$N` it is for nobody. With `$S` it is for a stream,
+    /// and the message is published only if one would acknowledge it.
     fn choose_route(&self, slot: u32, p: &Publish<'_>) -> Route {
         if p.reply.ends_with(b"$N") {
             return Route::WithoutReply;
         }
-        let needs_stream = p.reply.ends_with(b"$O");
-        if !needs_stream && !p.reply.ends_with(b"$S") {
+        if !p.reply.ends_with(b"$S") {
             return Route::WithReply;
         }
         let Some(account_id) = self.conns.get(slot).map(|conn| conn.admission.account) else { return Route::WithReply };
@@ -115,10 +111,8 @@ impl Engine {
         match sender.find_storing(p.subject) {
             Storing::Acked if self.subs.any_match(account, p.reply, |sub| sub.conn == slot) => Route::WithReply,
             Storing::Acked => Route::Keep(Outcome::NoInbox),
-            Storing::Withdrawn => Route::Keep(Outcome::Withdrawn),
-            Storing::WithdrawnElsewhere => Route::Keep(Outcome::Offline),
-            Storing::Unknown if needs_stream => Route::Keep(Outcome::NoStream),
-            Storing::Unknown | Storing::Silent => Route::WithoutReply,
+            Storing::Silent => Route::Keep(Outcome::NoAck),
+            Storing::Unknown => Route::Keep(Outcome::NoStream),
         }
     }
 

@@ -9,22 +9,9 @@ use crate::protocol::claim::{Announcement, LinkedStream, HUB_STREAM_QUEUE};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Storing {
     Unknown,
-    /// A stream had this subject until recently. It has been deleted or changed, or its nodes are down.
-    Withdrawn,
-    /// The same, for a subject that a mapping or an import turns it into.
-    WithdrawnElsewhere,
     /// A stream stores it, and answers no publish.
     Silent,
     Acked,
-}
-
-impl Storing {
-    fn elsewhere(self) -> Self {
-        match self {
-            Self::Withdrawn => Self::WithdrawnElsewhere,
-            other => other,
-        }
-    }
 }
 
 /// Returns what one subscription of `account` says.
@@ -56,7 +43,7 @@ impl Sender<'_> {
         };
         let mut found = Storing::Unknown;
         for mapped in mappings.list_destinations(subject) {
-            found = found.max(self.find_storing_mapped(account, &mapped, imports_left).elsewhere());
+            found = found.max(self.find_storing_mapped(account, &mapped, imports_left));
         }
         found
     }
@@ -67,9 +54,6 @@ impl Sender<'_> {
         self.subs.for_each_match(entry, subject, |_, sub| found = found.max(read_announcement(entry, sub)));
         if found == Storing::Acked {
             return found;
-        }
-        if self.streams.withdrawn.matches(account, subject) {
-            found = found.max(Storing::Withdrawn);
         }
         let Some(imported) = entry.imported.as_ref() else { return found };
         let mut services = Vec::new();
@@ -82,7 +66,7 @@ impl Sender<'_> {
             *imports_left -= 1;
             let mut remote = Vec::new();
             service.write_remote_subject(subject, &mut remote);
-            found = found.max(self.find_storing_in(service.spec.exporter, &remote, imports_left).elsewhere());
+            found = found.max(self.find_storing_in(service.spec.exporter, &remote, imports_left));
         }
         found
     }

@@ -30,7 +30,7 @@ from natsfleet.jetstream_node.schema.config import ConsumerConfig, count_consume
 from natsfleet.jetstream_node.schema.decoding import decode, decode_optional, is_empty
 from natsfleet.jetstream_node.schema.errors import ApiError, invalid_json
 from natsfleet.jetstream_node.schema.info import ConsumerInfo
-from natsfleet.jetstream_node.sourcing.identity import build_identity_response_header, check_identity, parse_identity
+from natsfleet.jetstream_node.sourcing.identity import build_identity_response_header, check_identity
 from natsfleet.jetstream_node.storage.meta_store import MetaStore
 from natsfleet.jetstream_node.storage.proposal import Proposal
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
@@ -46,7 +46,7 @@ from natsfleet.shared.engine.commands import PauseResult
 from natsfleet.shared.engine.operations import CheckLease, NodeTime
 from natsfleet.shared.engine.queries import ConsumerView
 from natsfleet.shared.wire.base62 import short_hash
-from natsfleet.shared.wire.copy_requests import parse_copy_request
+from natsfleet.shared.wire.copy_requests import parse_copy_request, parse_identity
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.quote import quote
 from natsfleet.shared.wire.times import ZERO_TIME
@@ -184,7 +184,7 @@ class ConsumerHandlers:
         def respond(view: ConsumerView) -> Payload:
             consumer = stream.consumers[wanted.name]
             info = self._info_builder.single_replica_consumer_info(stream, consumer, view, now=consumer.created)
-            return self._report(request.account, wanted, info)
+            return self._report(request, wanted, info)
 
         return self._propose_new(request, params, wanted).then(respond)
 
@@ -219,7 +219,7 @@ class ConsumerHandlers:
         if (consumer := stream.consumers.get(wanted.name, wanted.existing)) is None:
             raise ApiError(ErrorCode.UNAVAILABLE)
         info = await self._info_builder.consumer_info(stream, consumer, view, now=request.now, versions=True)
-        return self._report(request.account, wanted, info)
+        return self._report(request, wanted, info)
 
     async def _update(
         self, request: Request, params: bodies.CreateConsumer, wanted: _Wanted, existing: Consumer
@@ -242,8 +242,9 @@ class ConsumerHandlers:
         proposal = self._lifecycle.propose_consumer(account, stream, config, name=name, created=request.now)
         return await self._store.commit(proposal)
 
-    def _report(self, account: Account, wanted: _Wanted, info: ConsumerInfo) -> WithHeaders:
+    def _report(self, request: Request, wanted: _Wanted, info: ConsumerInfo) -> WithHeaders:
         """Send the advisories that depend on a created or updated consumer's info, and return the response."""
+        account = request.account
         stream, name, config, is_new = wanted.stream, wanted.name, wanted.config, wanted.existing is None
         if is_new and (cluster := info.cluster) and cluster.replicas is not None and cluster.leader:
             self._lifecycle.advise(
@@ -253,7 +254,8 @@ class ConsumerHandlers:
             self._lifecycle.advise(
                 account, advisories.consumer_pause(stream.name, name, paused=True, pause_until=config.pause_until)
             )
-        return _add_identity(info, stream, is_wanted=config.direct or config.sourcing)
+        is_asked = parse_identity(request.headers) is not None
+        return _add_identity(info, stream, is_wanted=config.direct or config.sourcing or is_asked)
 
     async def _wait_for_limits(self, stream: Stream, index: ConsumerIndex, coming: ComingLimits) -> None:
         """Wait until an update of `consumer_limits` is applied, or has most likely failed."""
@@ -394,7 +396,7 @@ class ConsumerHandlers:
 
 
 def _add_identity(info: ConsumerInfo, stream: Stream, *, is_wanted: bool) -> WithHeaders:
-    """Tell a mirror or source, in a header, which stream of that name its consumer belongs to."""
+    """Tell a copy or a reader, in a header, which stream of that name its consumer belongs to."""
     return WithHeaders(info, build_identity_response_header(stream) if is_wanted else b"")
 
 

@@ -25,8 +25,9 @@ from natsfleet.shared.client.client import Client, Inbox, RequestError
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import JetStream
 from natsfleet.shared.client.redrive.letters import StoredMessage
+from natsfleet.shared.operations.errors import NoStreamError, SilentStreamError, UnknownStreamError
 from natsfleet.shared.operations.names import check_subject
-from natsfleet.shared.operations.publishing import Outgoing, publish, send_request
+from natsfleet.shared.operations.publishing import Outgoing, publish, publish_unacked, send_request
 from natsfleet.shared.subjects.tokens import overlap
 from natsfleet.shared.wire import client_protocol as core
 from natsfleet.shared.wire.plurals import counted
@@ -64,9 +65,11 @@ class Publish(_Outgoing, frozen=True, tag="publish"):
     async def run(self, api: JetStream) -> Outcome:
         message = self._encode()
         await _check_stores(api, self.stream, self.subject)
-        ack = await publish(user_of(api), message)
-        if ack is None:
-            text = "The server has accepted the message. No stream acknowledges messages on this subject."
+        try:
+            ack = await publish(user_of(api), message)
+        except (NoStreamError, UnknownStreamError, SilentStreamError):
+            await publish_unacked(user_of(api), message)
+            text = "The server has accepted the message. No stream has acknowledged it."
             return Outcome(text, is_warning=bool(self.stream))
         if ack.duplicate:
             return Outcome(
