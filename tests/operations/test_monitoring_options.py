@@ -64,7 +64,7 @@ UNRELATED_FLEET_OPTIONS = {
     *("client_token", "auto_finalize", "stream_sync_intervals", "local_reads", "reload_certificates", "restrict_reads"),
     *("backup_grant", "log_format", "role_link", "account_server", "streams", "buckets", "edge", "template_file"),
     *("issuers", "stamp_publishers", "http_api", "tiers", "tier_object_bytes", "tier_upload_delay"),
-    *("tier_delete_delay",),
+    *("tier_delete_delay", "tier_stamp_interval"),
 }
 
 

@@ -138,12 +138,17 @@ class TierNode(Struct, frozen=True):
 
 
 class TierOwner(Struct, frozen=True, kw_only=True):
-    """The ID under which this cluster keeps objects in its tiers, or 0. Each generation has a random `token`."""
+    """The ID under which this cluster keeps objects in its tiers, or 0. Each generation has a random `token`.
+
+    The leader renews it within `interval_ns`. While it `is_claim`, its `nodes` may not use the ID yet.
+    """
 
     id: int = 0
     generation: int = 0
     token: int = 0
     nodes: tuple[TierNode, ...] = ()
+    interval_ns: int = 0
+    is_claim: bool = False
 
 
 class SetTierOwner(Struct, frozen=True, tag="tier_owner"):

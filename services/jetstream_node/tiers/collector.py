@@ -141,7 +141,7 @@ class Collector:
                 if errors or self._stamps.owner_id != owner_id:
                     return
                 try:
-                    await self._tier.delete(name, account=NODE)
+                    await self._tier.delete(name, account=NODE, check=self._stamps.check_owner)
                 except StorageError as error:
                     errors.append(error)
 

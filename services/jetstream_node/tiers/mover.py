@@ -98,12 +98,12 @@ class ObjectMover:
         if request.action == "get":
             return await self._get(tier, request, part, account=account)
         if request.action == "delete":
-            await tier.delete(request.name, account=account)
+            await tier.delete(request.name, account=account, check=self._stamps.check_owner)
             self._finish(request)
         elif obstacle := await self._wait_for_hosts(tier, request.group):
             self._finish(request, error=obstacle)
         else:
-            await tier.put(request.name, request.data, account=account)
+            await tier.put(request.name, request.data, account=account, check=self._stamps.check_owner)
             self._finish(request)
             self._on_upload()
         return None

@@ -7,6 +7,9 @@ confirmed that process. The leader draws a new owner instead if it finds either 
 - A tier has a stamp that this meta state has not written. The leader renews the stamp with each confirmation, so a
   snapshot of a disk falls behind its original.
 
+A snapshot that starts before the next renewal shows neither sign. So once all confirmed processes have ended, the new
+ones only *claim* the owner. They may use it after their stamp has stood in a tier for longer than a renewal takes.
+
 See `docs/reference/tiers.md#copies-of-a-cluster`.
 """
 
@@ -16,9 +19,11 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from natsfleet.jetstream_node.meta.entries import TierNode, TierOwner
 
-_STAMP: Final = re.compile(rb"natsfleet tier 1\nplace (\d{1,19})\ngeneration (\d{1,19})\ntoken (\d{1,19})\n")
+_STAMP: Final = re.compile(rb"natsfleet tier 1\nplace (\d{1,19})\ngeneration (\d{1,19})\ntoken (\d{1,19})\n(claim\n)?")
 
 
 class Stamp(NamedTuple):
@@ -27,15 +32,17 @@ class Stamp(NamedTuple):
     place: int
     generation: int
     token: int
+    is_claim: bool = False
 
     def encode(self) -> bytes:
-        return b"natsfleet tier 1\nplace %d\ngeneration %d\ntoken %d\n" % self
+        numbers = b"natsfleet tier 1\nplace %d\ngeneration %d\ntoken %d\n" % (self.place, self.generation, self.token)
+        return numbers + b"claim\n" if self.is_claim else numbers
 
 
 def decode_stamp(data: bytes | None) -> Stamp | None:
     """Return None for a stamp that is missing or damaged. The next confirmation replaces it."""
     found = _STAMP.fullmatch(data or b"")
-    return Stamp(int(found[1]), int(found[2]), int(found[3])) if found else None
+    return Stamp(int(found[1]), int(found[2]), int(found[3]), bool(found[4])) if found else None
 
 
 def name_folder(owner_id: int) -> str:
@@ -49,7 +56,12 @@ def name_stamp(owner_id: int) -> str:
 def find_confirmed_id(owner: TierOwner, *, node_id: int, incarnation: int) -> int:
     """Return the owner ID that a process may use, or 0."""
     is_confirmed = any(node.node_id == node_id and node.incarnation == incarnation for node in owner.nodes)
-    return owner.id if is_confirmed else 0
+    return owner.id if is_confirmed and not owner.is_claim else 0
+
+
+def has_running_process(owner: TierOwner, online: Iterable[TierNode]) -> bool:
+    """Return whether some process of this generation still runs. A copy of the disks has none."""
+    return not set(owner.nodes).isdisjoint(online)
 
 
 def has_original_store(owner: TierOwner, online: Iterable[TierNode]) -> bool:
@@ -63,6 +75,23 @@ def is_foreign(stamp: Stamp, owner: TierOwner) -> bool:
     if stamp.generation == owner.generation:
         return stamp.token != owner.token
     return stamp.generation > owner.generation
+
+
+def is_displaced_by(stamp: Stamp | None, owner: TierOwner, *, is_running: bool) -> bool:
+    """Return whether a stamp costs this cluster its owner ID. A running cluster that has the ID overrules a claim."""
+    if stamp is None or not is_foreign(stamp, owner):
+        return False
+    return not stamp.is_claim or owner.is_claim or not is_running
+
+
+def is_own(stamp: Stamp | None, owner: TierOwner) -> bool:
+    return stamp is not None and (stamp.generation, stamp.token) == (owner.generation, owner.token)
+
+
+def claim(owner: TierOwner, online: Sequence[TierNode], *, members: Iterable[int], token: int) -> TierOwner:
+    """Return the next generation as a claim. It keeps the interval, at which an original would go on renewing."""
+    confirmed = confirm(owner, online, members=members, token=token)
+    return replace(confirmed, interval_ns=owner.interval_ns, is_claim=True)
 
 
 def confirm(owner: TierOwner, online: Sequence[TierNode], *, members: Iterable[int], token: int) -> TierOwner:

@@ -101,7 +101,7 @@ class TierReporter:
         account, stream = self._registry.by_group[group]
         obstacle = self._usage.obstacles.get(account.number) or view.upload_error
         if not self._stamps.owner_id:
-            obstacle = "the meta leader has not confirmed this node, for which it must reach a tier"
+            obstacle = "the meta leader has not confirmed this node, for which its stamp must stand in a tier"
         return TieredStream(
             stream=StreamName(account.name, stream.name),
             tier=view.tier,

@@ -68,6 +68,7 @@ class TierService:
     def configure(self, options: FleetOptions) -> None:
         """Apply the options. Each tier is opened again, so that a reload also reads its credentials again."""
         self._options = options
+        self._stamps.interval_ns = options.tier_stamp_interval_ns
         for each in options.tiers:
             store = self._open_store(each, self._core.resources.log.warn)
             if each.name in self._tiers:

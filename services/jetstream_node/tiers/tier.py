@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable
-from typing import Final, TypeVar, get_args
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias, TypeVar, get_args
 
 import trio
 
@@ -26,6 +26,9 @@ TIMEOUTS_S: Final[dict[RequestKind, float]] = {"get": 30, "put": 330, "delete": 
 STAMP_TIMEOUT_S: Final = 10.0
 NODE: Final = ""
 """Takes the place of an account in the node's own requests."""
+
+OwnerCheck: TypeAlias = Callable[["Tier", str], Awaitable[None]]
+"""Raises StorageError unless the object with that name may be changed. It runs once the request has its slot."""
 
 
 class Tier:
@@ -64,13 +67,15 @@ class Tier:
         self.downloaded_bytes += len(data or b"")
         return data
 
-    async def put(self, name: str, data: bytes, *, account: str) -> None:
+    async def put(self, name: str, data: bytes, *, account: str, check: OwnerCheck) -> None:
         async with self._others.hold(account):
+            await check(self, name)
             await self._request("put", lambda storage: storage.put(name, data), size=len(data))
         self.uploaded_bytes += len(data)
 
-    async def delete(self, name: str, *, account: str) -> None:
+    async def delete(self, name: str, *, account: str, check: OwnerCheck) -> None:
         async with self._others.hold(account):
+            await check(self, name)
             await self._request("delete", lambda storage: storage.delete(name))
 
     async def list_objects(self, folder: str) -> list[str]:

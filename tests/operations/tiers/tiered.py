@@ -8,7 +8,7 @@ from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
 
 TIERED = {"natsfleet.tier": "cold", "natsfleet.tier.keep_local": "0"}
-NO_DELAYS = 'tier_object_bytes: 32KB, tier_upload_delay: "0s", tier_delete_delay: "0s"'
+NO_DELAYS = 'tier_object_bytes: 32KB, tier_upload_delay: "0s", tier_delete_delay: "0s", tier_stamp_interval: "1s"'
 PAYLOAD_BYTES = 2000
 WAIT_S = 40
 

@@ -245,6 +245,10 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """How long messages that are due for a tier wait for enough others to fill an object."""
     tier_delete_delay_ns: Annotated[int, Option("tier_delete_delay", "tiers.parse_delay", Reload.SILENT)] = MINUTE
     """How long an object that has no messages left is kept for replicas that lag. A secure delete does not wait."""
+    tier_stamp_interval_ns: Annotated[
+        int, Option("tier_stamp_interval", "tiers.parse_stamp_interval", Reload.SILENT)
+    ] = MINUTE
+    """How often the cluster renews its stamp in each tier. After a full restart, uploads and deletes wait 1.5 times this."""
     streams: Annotated[
         "tuple[StreamDeclaration, ...]", Option("streams", "declarations.parse_streams", Reload.SILENT)
     ] = ()

@@ -27,6 +27,8 @@ OBJECT_BYTES_MIN: Final = 1 << 10
 OBJECT_BYTES_MAX: Final = 64 << 20
 """An upload holds its object in memory."""
 _FILE_SCHEME: Final = "file://"
+STAMP_INTERVAL_NS_MIN: Final = 10**9
+STAMP_INTERVAL_NS_MAX: Final = 3600 * 10**9
 _ENDPOINT: Final = re.compile(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", re.ASCII)
 
 
@@ -92,6 +94,13 @@ def parse_delay(entry: Entry) -> int:
     if delay_ns < 0:
         raise entry.error(f'{entry.key} must be a duration such as "10m", or "0s"')
     return delay_ns
+
+
+def parse_stamp_interval(entry: Entry) -> int:
+    interval_ns = duration(entry)
+    if not STAMP_INTERVAL_NS_MIN <= interval_ns <= STAMP_INTERVAL_NS_MAX:
+        raise entry.error('tier_stamp_interval must be a duration from "1s" to "1h"')
+    return interval_ns
 
 
 def parse_endpoint(entry: Entry) -> str:
