@@ -1,10 +1,13 @@
 """The hub misses no event when copies of one site's store connect in turns, however often they have been started."""
 
 import shutil
+from unittest import mock
 
 import pytest
 
-from tests.kit.eventually import eventually
+from natsfleet.jetstream_node.storage import worker_client
+from natsfleet.shared.engine.operations import StreamSetup
+from tests.kit.eventually import eventually, pace
 from tests.simulator.edge import read_stream
 from tests.simulator.scenarios import simulated, simulated_hub
 
@@ -13,9 +16,10 @@ MORE_STARTS_THAN_EPOCHS = 66
 
 
 class Shop:
-    """One device, in which the test swaps the store."""
+    """One device, in which the test swaps the store. `stream` has its events at the hub."""
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, stream="EVENTS_s1"):
+        self._stream = stream
         self.site = cluster.hub.sites["s1"]
         self._node = cluster.fleet["n1"]
         self.sold = []
@@ -39,6 +43,9 @@ class Shop:
             self.site.cut_power()
             shutil.rmtree(directory)
             directory.with_name(load).rename(directory)
+        await self.start()
+
+    async def start(self):
         self.site.start()
         await eventually(lambda: self.site.is_ready, within_s=WAIT_S)
 
@@ -51,7 +58,7 @@ class Shop:
         """Return the hub's events once it has the last one."""
 
         async def read_to_the_end():
-            payloads = [message.payload for message in await read_stream(self._node, "EVENTS_s1") or ()]
+            payloads = [message.payload for message in await read_stream(self._node, self._stream) or ()]
             return payloads if self.sold[-1] in payloads else None
 
         return await eventually(read_to_the_end, within_s=WAIT_S, poll_s=1)
@@ -75,3 +82,40 @@ async def test_hub_misses_no_event_of_two_copies_of_a_store(starts):
             await shop.restart(save_as=away, load=back)
             await shop.sell(1)
             assert set(await shop.wait_copied()) == set(shop.sold)
+
+
+def keep_memory():
+    """A stream that starts in this block draws the same epoch each time, as if it went on from a snapshot of its memory."""
+    return mock.patch.object(worker_client, "StreamSetup", lambda **fields: StreamSetup(**fields | {"seed": 1}))
+
+
+@pytest.mark.parametrize(("clone_sales", "is_rebooted"), [(2, False), (6, False), (2, True)])
+@simulated
+async def test_hub_misses_no_event_of_a_site_that_is_cloned_with_its_memory(clone_sales, is_rebooted):
+    async with simulated_hub(edge="streams { EVENTS { hub { into: ALL } } }") as cluster:
+        shop = Shop(cluster, "ALL")
+        with keep_memory():
+            await shop.restart()
+            await shop.sell(2)
+            await shop.wait_copied()
+            await pace(5, why="the site learns that the hub has them")
+            with shop.site.cut_off():
+                await shop.restart(save_as="original")
+                await shop.sell(clone_sales)
+                await shop.restart(save_as="clone", load="original")
+            # The clone's events are older than these, and have the same epoch and sequences.
+            await shop.sell(4)
+            await shop.wait_copied()
+            if not is_rebooted:
+                await shop.restart(save_as="original", load="clone")
+        if is_rebooted:
+            await shop.restart(save_as="original", load="clone")
+        await shop.sell(1)
+        assert sorted(await shop.wait_copied()) == sorted(shop.sold)
+        # A crash before the next confirmation is no reason to go back.
+        await shop.sell(1)
+        await shop.wait_copied()
+        shop.site.cut_power()
+        await shop.start()
+        await shop.sell(1)
+        assert sorted(await shop.wait_copied()) == sorted(shop.sold)

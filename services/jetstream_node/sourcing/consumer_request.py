@@ -14,7 +14,7 @@ from natsfleet.jetstream_node.sourcing.identity import build_identity_header
 from natsfleet.jetstream_node.streams.registry import Stream
 from natsfleet.jetstream_node.streams.subjects import API_PREFIX
 from natsfleet.shared.wire.base62 import short_hash
-from natsfleet.shared.wire.copy_requests import build_copy_metadata
+from natsfleet.shared.wire.copy_requests import POSITION_KEY, build_copy_metadata
 from natsfleet.shared.wire.go_json.encoding import to_json
 from natsfleet.shared.wire.json_text import encode_json
 from natsfleet.shared.wire.times import rfc3339
@@ -126,6 +126,8 @@ def build_consumer_request(
             **build_copy_metadata(removals=removals, is_full=is_full),
         },
     )
+    if last_seq and kind == "src" and source.external.api:
+        config = replace(config, metadata={**config.metadata, POSITION_KEY: str(last_seq)})
     if start_ns:
         config = replace(config, deliver_policy="by_start_time", opt_start_time=rfc3339(start_ns))
     elif start_seq := (last_seq + 1 if last_seq else source.opt_start_seq):

@@ -7,11 +7,13 @@ use super::{Consumer, ConsumerContext, Consumers};
 use crate::api::{AckPolicy, Address, ClockCorrection, ConsumerConfig};
 use crate::encoding::headers::find_header;
 use crate::entry::InboundMessage;
-use crate::history::{HistoryNotice, Notice, RemovalNotice, NOTICE_CORRECTIONS_MAX};
-use crate::store::BlockStorage;
+use crate::history::{HistoryNotice, Notice, RemovalNotice, Resumption, NOTICE_CORRECTIONS_MAX};
+use crate::store::{BlockStorage, Store, SEQUENCE_MAX};
 
 /// In a consumer's metadata, asks for the history.
 const HISTORY_KEY: &str = "_nats.fleet.history";
+/// Has the last sequence that a source in another domain has copied.
+const POSITION_KEY: &str = "_nats.fleet.position";
 /// Asks for the removals after a count, or for those from now on with the value `NEW_COPY`.
 const REMOVALS_KEY: &str = "_nats.fleet.removals";
 pub(crate) const NEW_COPY: &str = "new";
@@ -40,6 +42,16 @@ impl ConsumerConfig {
         let keeps_messages = self.ack_policy == AckPolicy::None || !(self.direct || self.sourcing);
         self.asks_for_history() && keeps_messages && self.metadata.get(REMOVALS_KEY).is_some()
     }
+
+    /// Returns what the store has at the position that its copy names. This reads one record for each connection.
+    fn describe_position(&self, store: &mut Store<impl BlockStorage>, confirmed_seq: u64) -> Resumption {
+        let text = self.metadata[POSITION_KEY].as_str().unwrap_or_default();
+        let seq = text.parse().ok().filter(|&seq| seq <= SEQUENCE_MAX).unwrap_or(0);
+        // An unreadable message proves nothing either, so the copy goes back.
+        let time_ns = store.time_of(seq).ok().flatten().unwrap_or(0);
+        let has_unconfirmed = store.next_from(confirmed_seq + 1).is_some_and(|next| next <= seq);
+        Resumption { seq, time_ns, has_unconfirmed }
+    }
 }
 
 /// The leader's state for a consumer that asks for the history.
@@ -49,6 +61,8 @@ pub(super) struct Feed {
     epoch_id: u64,
     /// The newest correction of early timestamps that it has been told of.
     correction: Option<ClockCorrection>,
+    /// The consumer has been without a subscriber since the last notice.
+    was_interrupted: bool,
     reports: Option<Reports>,
 }
 
@@ -116,6 +130,13 @@ impl Consumer {
         self.reports().is_some_and(|reports| reports.delay_ns.is_some())
     }
 
+    /// Notes that the consumer has lost its subscriber. The copy may read a clone of this store meanwhile.
+    pub(super) fn interrupt_feed(&mut self) {
+        if let Some(feed) = &mut self.leader.feed {
+            feed.was_interrupted = true;
+        }
+    }
+
     /// Tells the copy of an epoch or a correction that is new to it. Call before anything else is sent to the deliver subject.
     #[inline]
     pub(super) fn announce_history<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
@@ -128,19 +149,28 @@ impl Consumer {
         }
         let Some(epoch_id) = lineage.newest_id().filter(|_| self.leader.push.bound) else { return };
         let correction = ctx.corrections.newest();
+        let resumes = match &mut self.leader.feed {
+            Some(feed) => std::mem::take(&mut feed.was_interrupted) && self.feeds_copy(ctx),
+            None => true,
+        };
         match &mut self.leader.feed {
-            Some(feed) if feed.epoch_id == epoch_id && feed.correction == correction => return,
+            Some(feed) if feed.epoch_id == epoch_id && feed.correction == correction && !resumes => return,
             Some(feed) => {
                 feed.epoch_id = epoch_id;
                 feed.correction = correction;
             }
-            None => self.leader.feed = Some(Box::new(Feed { epoch_id, correction, reports: self.begin_reports(ctx) })),
+            None => {
+                let reports = self.begin_reports(ctx);
+                self.leader.feed = Some(Box::new(Feed { epoch_id, correction, was_interrupted: false, reports }));
+            }
         }
         let pending = if self.is_counting(ctx.store, ctx.step) { 0 } else { self.num_pending(ctx.store) };
         let reports_after = self.reports().map(|reports| reports.reported);
         let corrections = ctx.corrections.latest(NOTICE_CORRECTIONS_MAX);
         let confirmed_seq = ctx.confirmed.seq(ctx.format).filter(|_| self.feeds_copy(ctx));
-        let notice = HistoryNotice { lineage: lineage.clone(), pending, reports_after, confirmed_seq, corrections };
+        let resumption = confirmed_seq.filter(|_| resumes).map(|seq| self.config.describe_position(ctx.store, seq));
+        let lineage = lineage.clone();
+        let notice = HistoryNotice { lineage, pending, reports_after, confirmed_seq, resumption, corrections };
         self.send_notice(&Notice::History(notice), ctx);
     }
 

@@ -388,6 +388,9 @@ impl Consumer {
     /// Records whether the deliver subject has a subscriber.
     pub(crate) fn set_push_bound(&mut self, bound: bool, now_ns: i64) {
         self.leader.push.bound = bound;
+        if !bound {
+            self.interrupt_feed();
+        }
         self.leader.has_scanned = false;
         self.leader.active_ns = now_ns;
         self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);

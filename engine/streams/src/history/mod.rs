@@ -14,7 +14,9 @@ use natsfleet_core::collections::hash::siphash;
 pub(crate) use corrections::Corrections;
 pub(crate) use journal::Journal;
 pub(crate) use lineage::{Kinship, Lineage, Point};
-pub(crate) use notices::{HistoryNotice, Notice, RemovalNotice, NOTICE_CORRECTIONS_MAX, REMOVED_RANGES_MAX};
+pub(crate) use notices::{
+    HistoryNotice, Notice, RemovalNotice, Resumption, NOTICE_CORRECTIONS_MAX, REMOVED_RANGES_MAX,
+};
 pub(crate) use uncopied::{is_substitute, UncopiedKeys, NOT_COPIED_HEADER, UNCOPIED_KEYS_MAX};
 
 use crate::encoding::binary::{Reader, Writer};

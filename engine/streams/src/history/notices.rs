@@ -5,7 +5,7 @@
 
 use super::Lineage;
 use crate::api::ClockCorrection;
-use crate::encoding::binary::{push_varint, read_varint, Reader};
+use crate::encoding::binary::{push_varint, read_varint, Reader, Writer};
 use crate::entry::InboundMessage;
 use crate::store::{SeqSet, SEQUENCE_MAX};
 
@@ -26,8 +26,21 @@ pub(crate) struct HistoryNotice {
     pub(crate) reports_after: Option<u64>,
     /// Set if the consumer feeds the stream's copy: what that has confirmed. It is sent before the fields, and not stored.
     pub(crate) confirmed_seq: Option<u64>,
+    /// Set if that consumer begins with this notice, or has been without a subscriber. It follows `confirmed_seq`.
+    pub(crate) resumption: Option<Resumption>,
     /// The corrections of early timestamps, oldest first. They take the rest of the payload, with 16 bytes each.
     pub(crate) corrections: Vec<ClockCorrection>,
+}
+
+/// What a site's store has at the position that the hub's copy has named.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Resumption {
+    /// The position, or 0 if the copy has named none.
+    pub(crate) seq: u64,
+    /// The timestamp of the message there, or 0 without one.
+    pub(crate) time_ns: i64,
+    /// The store has a message up to the position that the copy has not confirmed to it.
+    pub(crate) has_unconfirmed: bool,
 }
 
 /// A part of a report of the sequences that hold no message for the consumer.
@@ -57,7 +70,7 @@ impl Notice {
         push_varint(&mut payload, consumer_seq);
         match self {
             Self::History(notice) => {
-                push_varint(&mut payload, notice.confirmed_seq.map_or(0, |seq| seq + 1));
+                notice.write_for_site(&mut payload);
                 notice.write(&mut payload);
                 (HISTORY_HEADERS, payload)
             }
@@ -79,10 +92,7 @@ impl Notice {
         let rest = &mut Reader(message.payload);
         let consumer_seq = read_number(rest)?;
         let notice = match has_status_of(message, HISTORY_HEADERS) {
-            true => {
-                let confirmed_seq = read_varint(&mut rest.0)?.checked_sub(1);
-                Self::History(HistoryNotice { confirmed_seq, ..HistoryNotice::read(rest)? })
-            }
+            true => Self::History(HistoryNotice::read_sent(rest)?),
             false => Self::Removals(RemovalNotice::read(rest)?),
         };
         Some((consumer_seq, notice))
@@ -90,6 +100,31 @@ impl Notice {
 }
 
 impl HistoryNotice {
+    /// Writes the fields that only a site's copy gets, and that it does not store.
+    fn write_for_site(&self, out: &mut Vec<u8>) {
+        let Some(confirmed_seq) = self.confirmed_seq else { return push_varint(out, 0) };
+        push_varint(out, confirmed_seq + 1);
+        Writer(out).u8(self.resumption.is_some().into());
+        if let Some(resumption) = self.resumption {
+            push_varint(out, resumption.seq);
+            out.extend_from_slice(&resumption.time_ns.to_le_bytes());
+            Writer(out).u8(resumption.has_unconfirmed.into());
+        }
+    }
+
+    /// Reads the fields of `write_for_site`, and then those of `write`.
+    fn read_sent(rest: &mut Reader<'_>) -> Option<Self> {
+        let confirmed_seq = read_varint(&mut rest.0)?.checked_sub(1);
+        let mut resumption = None;
+        if confirmed_seq.is_some() && rest.u8()? == 1 {
+            let seq = read_number(rest)?;
+            let time_ns = rest.i64()?;
+            let has_unconfirmed = rest.u8()? == 1;
+            resumption = Some(Resumption { seq, time_ns, has_unconfirmed });
+        }
+        Some(Self { confirmed_seq, resumption, ..Self::read(rest)? })
+    }
+
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         self.lineage.write(out);
         push_varint(out, self.pending);
@@ -107,7 +142,7 @@ impl HistoryNotice {
         while !rest.0.is_empty() && corrections.len() < NOTICE_CORRECTIONS_MAX {
             corrections.push(ClockCorrection { from_ns: rest.i64()?, to_ns: rest.i64()? });
         }
-        Some(Self { lineage, pending, reports_after, confirmed_seq: None, corrections })
+        Some(Self { lineage, pending, reports_after, confirmed_seq: None, resumption: None, corrections })
     }
 }
 

@@ -41,7 +41,7 @@ impl EarlyRemovals {
             Change::Adopt(_, notice) if notice.reports_after.is_none() => None,
             // The sequences begin anew, and the old copy is served until the next report.
             Change::Rebuild(_) => known.map(|known| Self { complete_seq: None, ..known }),
-            Change::Adopt(..) | Change::SwapEarly | Change::Skip(_) => known,
+            Change::Adopt(..) | Change::SwapEarly | Change::Skip(_) | Change::Anchor(_) => known,
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::progress::SourceProgress;
+use natsfleet_core::collections::hash::siphash;
+
+use super::progress::{Mark, SourceProgress};
 use super::swap::Swap;
 use crate::api::{Effects, StreamContext};
 use crate::encoding::binary::{Reader, Writer};
@@ -26,6 +28,24 @@ pub(super) struct KnownHistory {
     complete_seq: u64,
     /// The least `max_payload` with which a message that the mirror has skipped may arrive; 0 if it has skipped none.
     needed_payload: u64,
+    /// The timestamp of the origin's message at the copy's position, if that is known.
+    pub(super) position_time_ns: Option<i64>,
+    /// Changes whenever the copy goes back, because a clone of a site has other messages under the same epochs.
+    pub(super) branch: u64,
+}
+
+impl KnownHistory {
+    /// Notes that the copy leaves its position for an earlier one.
+    pub(super) fn go_back(&mut self) {
+        if let Some(time_ns) = self.position_time_ns.take() {
+            self.branch = siphash((self.branch, time_ns as u64), b"branch");
+        }
+    }
+
+    /// Returns what outlasts the knowledge of an origin.
+    pub(super) fn keep_branch(&self) -> Self {
+        Self { branch: self.branch, ..Self::default() }
+    }
 }
 
 impl SourceProgress {
@@ -68,6 +88,8 @@ pub(super) enum Change<'a> {
     SwapEarly,
     /// The mirror lacks a message that needs this `max_payload`.
     Skip(u64),
+    /// The origin has a message with this timestamp at the position to which the copy has been moved.
+    Anchor(Mark),
 }
 
 const ADOPT: u8 = 1;
@@ -76,6 +98,7 @@ const REBUILD: u8 = 3;
 const REMOVE: u8 = 4;
 const SWAP_EARLY: u8 = 5;
 const SKIP: u8 = 6;
+const ANCHOR: u8 = 7;
 
 impl<'a> Change<'a> {
     pub(super) fn propose(&self, key: u64, out: &mut Effects) {
@@ -92,6 +115,11 @@ impl<'a> Change<'a> {
                 Self::Skip(bytes) => {
                     Writer(body).u8(SKIP);
                     Writer(body).u64(*bytes);
+                }
+                Self::Anchor(mark) => {
+                    Writer(body).u8(ANCHOR);
+                    Writer(body).u64(mark.seq);
+                    Writer(body).u64(mark.time_ns as u64);
                 }
                 Self::Rebuild(notice) => {
                     Writer(body).u8(REBUILD);
@@ -112,6 +140,7 @@ impl<'a> Change<'a> {
             FORGET => Some(Self::Forget),
             SWAP_EARLY => Some(Self::SwapEarly),
             SKIP => Some(Self::Skip(rest.u64()?)),
+            ANCHOR => Some(Self::Anchor(Mark { seq: rest.u64()?, time_ns: rest.i64()? })),
             REBUILD => Some(Self::Rebuild(HistoryNotice::read(rest)?)),
             REMOVE => Some(Self::Remove(rest.u64()?, RemovalNotice::read(rest)?)),
             _ => None,
@@ -136,8 +165,15 @@ impl<'a> Change<'a> {
                 Ok(adopt(progress, identity, notice, messages))
             }
             Self::Forget => {
-                progress.history = KnownHistory { rebuilds: progress.history.rebuilds, ..KnownHistory::default() };
+                progress.history =
+                    KnownHistory { rebuilds: progress.history.rebuilds, ..progress.history.keep_branch() };
                 Ok(false)
+            }
+            Self::Anchor(mark) => {
+                if progress.seq == mark.seq && progress.history.lineage.is_some() {
+                    progress.history.position_time_ns.get_or_insert(mark.time_ns);
+                }
+                Ok(true)
             }
             Self::Rebuild(notice) => {
                 contents.begin_rebuild(step, ctx)?;
@@ -176,8 +212,10 @@ impl<'a> Change<'a> {
 /// Returns false, and changes nothing, if messages of another history were still on their way through the log.
 fn adopt(progress: &mut SourceProgress, identity: &[u8], notice: HistoryNotice, messages: u64) -> bool {
     if !progress.identity.is_empty() && progress.identity != identity {
+        let history = progress.history.keep_branch();
         *progress = SourceProgress::default();
         progress.identity = identity.to_vec();
+        progress.history = history;
     }
     let kinship = progress.compare(&notice.lineage, notice.reports_after.is_some());
     if kinship.is_some_and(|kinship| kinship != Kinship::Continues) {
@@ -216,9 +254,14 @@ pub(super) fn save(all: &BTreeMap<u64, SourceProgress>, out: &mut Vec<u8>) {
     let known = || all.iter().filter(|(_, progress)| progress.history != KnownHistory::default());
     Writer(out).u32(known().count() as u32);
     for (&key, progress) in known() {
-        let KnownHistory { lineage, followed, rebuilds, complete_seq, needed_payload } = &progress.history;
-        for number in [key, *followed, *rebuilds, *complete_seq, *needed_payload] {
+        let KnownHistory { lineage, followed, rebuilds, complete_seq, needed_payload, position_time_ns, branch } =
+            &progress.history;
+        for number in [key, *followed, *rebuilds, *complete_seq, *needed_payload, *branch] {
             Writer(out).u64(number);
+        }
+        Writer(out).u8(position_time_ns.is_some().into());
+        if let Some(time_ns) = position_time_ns {
+            Writer(out).u64(*time_ns as u64);
         }
         Writer(out).u8(lineage.is_some().into());
         if let Some(lineage) = lineage {
@@ -231,9 +274,11 @@ pub(super) fn restore(all: &mut BTreeMap<u64, SourceProgress>, rest: &mut Reader
     for _ in 0..rest.u32()? {
         let (key, followed, rebuilds, complete_seq) = (rest.u64()?, rest.u64()?, rest.u64()?, rest.u64()?);
         let needed_payload = rest.u64()?;
+        let branch = rest.u64()?;
+        let position_time_ns = if rest.u8()? == 1 { Some(rest.i64()?) } else { None };
         let lineage = if rest.u8()? == 1 { Some(Lineage::read_stored(rest)?) } else { None };
         all.entry(key).or_default().history =
-            KnownHistory { lineage, followed, rebuilds, complete_seq, needed_payload };
+            KnownHistory { lineage, followed, rebuilds, complete_seq, needed_payload, position_time_ns, branch };
     }
     Some(())
 }

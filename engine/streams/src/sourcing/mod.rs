@@ -236,7 +236,9 @@ impl Sourcing {
         let Some(Source { origin, subscription }) = key.and_then(|key| self.sources.get_mut(key)) else {
             return Ok(());
         };
-        let is_allowed = |change: &Change<'_>| origin.converges || matches!(change, Change::Adopt(..) | Change::Forget);
+        let is_allowed = |change: &Change<'_>| {
+            origin.converges || matches!(change, Change::Adopt(..) | Change::Forget | Change::Anchor(_))
+        };
         let Some(change) = Change::read(&mut body).filter(is_allowed) else { return Ok(()) };
         let progress = self.progress.entry(origin.key).or_default();
         // A source that was put back at its position in an origin has no identity until it copies a message.

@@ -68,7 +68,11 @@ impl SourceProgress {
             sourced.identity.clone_into(&mut self.identity);
         }
         self.seq = sourced.seq;
+        self.history.position_time_ns = None;
         if !sourced.message.subject.is_empty() {
+            if self.history.lineage.is_some() {
+                self.history.position_time_ns = Some(sourced.time_ns);
+            }
             let mark = Mark { seq: sourced.seq, time_ns: sourced.time_ns };
             let marks = self.marks.get_or_insert(Marks { first: mark, last: mark });
             if mark.seq <= marks.first.seq {
@@ -82,8 +86,11 @@ impl SourceProgress {
     pub(super) fn resume(&mut self, seq: u64) {
         let rewound = |marks: Marks| Marks { last: Mark { seq: seq.min(marks.last.seq), ..marks.last }, ..marks };
         let marks = self.marks.filter(|_| seq <= self.seq).map(rewound);
+        if seq < self.seq {
+            self.history.go_back();
+        }
         let history =
-            if (1..=self.seq).contains(&seq) { std::mem::take(&mut self.history) } else { KnownHistory::default() };
+            if (1..=self.seq).contains(&seq) { std::mem::take(&mut self.history) } else { self.history.keep_branch() };
         *self = Self { identity: Vec::new(), seq, marks, history };
     }
 

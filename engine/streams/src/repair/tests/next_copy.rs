@@ -27,6 +27,7 @@ impl Group {
             pending: 0,
             reports_after: None,
             confirmed_seq: None,
+            resumption: None,
             corrections: Vec::new(),
         }
         .write(&mut rebuild);

@@ -22,6 +22,8 @@ pub(super) struct Notices {
     is_awaited: bool,
     /// The copy's position when the consumer was attached.
     start_seq: u64,
+    /// The branch of its known history then.
+    branch: u64,
     /// A mirror has yet to skip to the consumer's start.
     must_skip: bool,
     /// One was ignored, because the stream's format had no records for it.
@@ -48,6 +50,8 @@ enum Decision {
     /// The copy has all that the origin holds up to its position, so this history replaces the known one.
     Replace,
     Rebuild,
+    /// The copy has moved since it has named its position.
+    AskAgain,
     Ignore,
 }
 
@@ -61,6 +65,7 @@ impl SourceSubscription {
     ) {
         self.notices.is_awaited = progress.history.lineage.is_some();
         self.notices.start_seq = progress.seq;
+        self.notices.branch = progress.history.branch;
         self.notices.must_skip = origin.is_mirror && self.consumer.after_seq > progress.seq;
         if self.consumer.rebuilds != progress.history.rebuilds {
             self.report_gap(out); // it starts after messages that the mirror has dropped since
@@ -158,13 +163,18 @@ impl SourceSubscription {
             Decision::Adopt => {
                 let seq = if is_other { 0 } else { progress.seq };
                 self.overlap = Overlap::Copied(Mark { seq, time_ns: i64::MAX });
+                let resumption = notice.resumption.filter(|resumption| seq > 0 && resumption.seq == seq);
                 self.adopt(notice, out);
+                if let (Some(resumption), None) = (resumption, progress.history.position_time_ns) {
+                    Change::Anchor(Mark { seq, time_ns: resumption.time_ns }).propose(key, out);
+                }
             }
             Decision::AdoptIfProven => {
                 self.notices.is_proven_by_heartbeat = !is_other && notice.lineage.end.seq >= self.notices.start_seq;
                 self.notices.unproven = Some(notice);
             }
             Decision::ReadAnew => (self.overlap, self.notices.unproven) = (Overlap::None, Some(notice)),
+            Decision::AskAgain => self.report_gap(out),
             Decision::Ignore => {}
             Decision::Report(kind, seq) => {
                 self.report_history(kind, seq, out);
@@ -207,6 +217,11 @@ impl SourceSubscription {
         if converges && progress.can_fetch_skipped(self.consumer.payload_bytes_max) {
             return Decision::Rebuild;
         }
+        if !is_other && !origin.is_mirror {
+            if let Some(decision) = suspect_clone(notice, progress) {
+                return decision;
+            }
+        }
         let can_be_proven = self.overlap != Overlap::None && notice.lineage.end.seq >= start_seq;
         match progress.compare(&notice.lineage, converges) {
             None if start_seq == 0 => Decision::Adopt,
@@ -229,10 +244,11 @@ impl SourceSubscription {
         }
     }
 
-    /// Follows an origin whose leader has changed. If it has gone back, the next consumer finds out how far.
+    /// Follows an origin whose leader has changed. If it has gone back, the next consumer finds out how far. That one
+    /// also checks a site whose consumer resumes, because a clone of the site's memory has this consumer too.
     fn receive_epoch(&mut self, earlier: &Lineage, notice: HistoryNotice, origin: &Origin, out: &mut Effects) {
         let seen = Point { seq: earlier.end.seq.max(self.received.seq), ..earlier.end };
-        if earlier.compare(seen, &notice.lineage) != Kinship::Continues {
+        if notice.resumption.is_some() || earlier.compare(seen, &notice.lineage) != Kinship::Continues {
             self.report_gap(out);
         } else if let Some(unproven) = &mut self.notices.unproven {
             *unproven = notice;
@@ -245,9 +261,10 @@ impl SourceSubscription {
         Change::Adopt(self.consumer.identity.as_bytes(), notice).propose(self.consumer.key, out);
     }
 
-    /// Returns the ID of the origin's epoch that has a delivered sequence, if the origin has named it.
+    /// Returns an ID for the origin's epoch that has a delivered sequence, if the origin has named it.
     pub(super) fn epoch_of(&self, seq: u64) -> Option<u64> {
-        self.notices.last_lineage.as_ref()?.epoch_of(seq)
+        let epoch = self.notices.last_lineage.as_ref()?.epoch_of(seq)?;
+        Some(epoch ^ self.notices.branch)
     }
 
     /// Has a mirror of a bucket remember that a link has not carried a message of so many bytes.
@@ -299,4 +316,23 @@ impl SourceSubscription {
             ctx.out.send(ctx.address(), reply, b"", headers.as_bytes(), b"");
         }
     }
+}
+
+/// Returns `None` if the lineages can be trusted. They cannot show where a clone of a site's memory has left its original,
+/// because both go on in one epoch. Only the messages that were confirmed to this store are then known to be copied.
+fn suspect_clone(notice: &HistoryNotice, progress: &SourceProgress) -> Option<Decision> {
+    let confirmed_seq = notice.confirmed_seq?;
+    let resumption = notice.resumption.filter(|resumption| resumption.seq > 0)?;
+    if resumption.seq != progress.seq {
+        return Some(Decision::AskAgain);
+    }
+    let copied_time_ns = progress.history.position_time_ns?;
+    if !resumption.has_unconfirmed || resumption.time_ns == copied_time_ns || confirmed_seq >= progress.seq {
+        return None;
+    }
+    let seq = match progress.compare(&notice.lineage, false) {
+        Some(Kinship::Forked(fork_seq)) => fork_seq.min(confirmed_seq),
+        _ => confirmed_seq,
+    };
+    Some(Decision::Report(NotificationKind::OriginLostTail, seq))
 }
