@@ -21,11 +21,11 @@ from natsfleet.router.lifecycle.live_config import LiveConfig
 from natsfleet.router.lifecycle.shutdown import close_clients, evict_clients, flush_servers
 from natsfleet.router.listeners.client_listeners import ClientListeners
 from natsfleet.router.listeners.client_setup import ClientSetup
-from natsfleet.router.listeners.low_memory import LowMemoryLimits
 from natsfleet.router.ocsp.service import OcspService
 from natsfleet.router.pinned_certificates import close_unpinned
 from natsfleet.router.role_links.node_roles import NodeRoles
 from natsfleet.router.system.callout_requests import CalloutRequests
+from natsfleet.router.system.low_memory import LowMemoryLimits
 from natsfleet.router.system.service import SystemService
 from natsfleet.router.system.topology import Topology
 from natsfleet.shared.cluster.advertised import AdvertisedCluster, configured_cluster

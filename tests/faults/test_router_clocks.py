@@ -195,7 +195,8 @@ async def test_url_resolver_rejects_a_server_whose_ca_has_expired_by_the_time_of
         web.put(system, system_jwt)
         trust = operator_config(operator, system_account=system.public)
         start("n1", trust + resolver[resolver.index("resolver: ") :], ahead_s=0)
-        await eventually(lambda: "Server is ready" in fleet["n1"].log_text(), within_s=RECOVERY_S)
+        # A blocking wait would keep the account server from answering the node's first request.
+        await trio.to_thread.run_sync(fleet.servers["n1"].wait_ready)
         for name in ("n2", "n3"):
             config = trust + resolver_preload_config({system: system_jwt})
             start(name, config, ahead_s=10 * DAY_S)

@@ -49,6 +49,8 @@ PYTHON_EXCEPTIONS: Final = (
     "services/shared/process/wall_clock.py",
     # This defines `read_uptime_ns`, which the pattern finds wherever it is used.
     "services/shared/linux/process.py",
+    # Only an HTTPS handshake uses the time that this keeps, and a simulation has none.
+    "services/shared/net/certificate_time.py",
     # Neither role uses these in a simulation.
     "services/shared/client/",
     "services/shared/linux/usage.py",

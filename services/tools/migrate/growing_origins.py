@@ -7,8 +7,9 @@ without, it would store those again on the target, and the reader would have the
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from graphlib import CycleError, TopologicalSorter
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
 from natsfleet.shared.client.errors import CommandError
 from natsfleet.tools.migrate.journal import StreamRecord
@@ -19,7 +20,8 @@ from natsfleet.tools.migrate.way_back import WayBack
 _Move = TypeVar("_Move", Migration, WayBack)
 
 
-class _Stream(NamedTuple, Generic[_Move]):
+@dataclass(frozen=True)
+class _Stream(Generic[_Move]):
     move: _Move
     name: str
 
@@ -34,9 +36,8 @@ class _Stream(NamedTuple, Generic[_Move]):
 
     @property
     def may_grow(self) -> bool:
-        return any(
-            map(self.record.config.get, ("mirror", "sources", "allow_msg_schedules", "subject_delete_marker_ttl"))
-        )
+        settings = ("mirror", "sources", "allow_msg_schedules", "subject_delete_marker_ttl")
+        return any(self.record.config.get(setting) for setting in settings)
 
     async def has_grown(self) -> bool:
         info = await self.move.source.stream(self.name)

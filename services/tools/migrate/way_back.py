@@ -140,7 +140,10 @@ class WayBack:
         return _Snapshot(stream, file)
 
     async def _transfer(self, name: str, record: StreamRecord) -> None:
-        stream, saved = self._early_snapshots.pop(name, None) or await self._save(name)
+        if name in self._early_snapshots:
+            stream, saved = self._early_snapshots.pop(name)
+        else:
+            stream, saved = await self._save(name)
         with saved, open_spool() as rewritten:
             file = saved
             if stream.config.get("sources"):

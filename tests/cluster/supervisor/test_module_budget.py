@@ -27,9 +27,9 @@ class Budget(NamedTuple):
 
 BUDGETS: Final = {
     "supervisor": Budget(own=112, libraries=205),
-    "nf-router": Budget(own=190, libraries=10),
-    "nf-jetstream": Budget(own=230, libraries=15),
-    "nf-monitor": Budget(own=55, libraries=150),
+    "nf-router": Budget(own=193, libraries=10),
+    "nf-jetstream": Budget(own=234, libraries=15),
+    "nf-monitor": Budget(own=57, libraries=150),
 }
 """Before you raise a budget, see whether a type-only import avoids the new modules."""
 

@@ -29,7 +29,7 @@ from natsfleet.router.system.trace_event import parse_headers
 from natsfleet.shared.client.redrive.letters import StoredMessage, parse_letter
 from natsfleet.shared.config.options.node import Options
 from natsfleet.shared.engine.limits import engine_limits
-from natsfleet.shared.engine.mqtt import SessionStart
+from natsfleet.shared.engine.mqtt import SessionStart, WillProgress
 from natsfleet.shared.engine.native import ForwardingEngine, MqttEngine
 from natsfleet.shared.system.known_servers import parse_sender
 from natsfleet.shared.system.requests import OptionsError, RequestOptions, parse_request_options
@@ -202,7 +202,8 @@ def _mqtt_parsers(stack: ExitStack) -> Iterator[Parser[Any]]:
     def expire(state: State) -> None:
         float(state.due_ms or 0)
         resume(SubscriptionList(format=1, id=state.id))
-        mqtt.publish_will(1, account=0, will_id=state.will_id, will=state.will)
+        progress = WillProgress(is_published=False, is_stored=False, accounts=[], is_at_hub=False)
+        mqtt.publish_will(1, account=0, will_id=state.will_id, will=state.will, progress=progress, wait_ns=0)
 
     record = partial(Parser, errors=(StoreError,))
     yield record(name="mqtt_state", seeds=[encode(MQTT_STATE)], parse=partial(decode_record, kind=State), use=expire)
