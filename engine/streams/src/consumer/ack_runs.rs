@@ -126,9 +126,10 @@ impl Consumer {
         for run in record.iter() {
             let length = left.min(run.length as usize);
             left -= length;
+            let applied = self.position.acknowledge_from_floor(run.seq, length as u64);
             for offset in 0..length as u64 {
                 let seq = run.seq.wrapping_add(offset);
-                if self.position.acknowledge_one(seq, run.consumer_seq.wrapping_add(offset)) {
+                if offset < applied || self.position.acknowledge_one(seq, run.consumer_seq.wrapping_add(offset)) {
                     released(seq);
                 }
                 self.release_acked_key(seq, time_ns);

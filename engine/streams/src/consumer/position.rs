@@ -366,6 +366,23 @@ impl Position {
         true
     }
 
+    /// Applies the first explicit acks of a run in one update, if the run starts at the ack floor. Returns their number,
+    /// which is less than the run's length. The result is that of `acknowledge_one` for each of them.
+    #[inline]
+    pub(super) fn acknowledge_from_floor(&mut self, seq: u64, length: u64) -> u64 {
+        let Some(first) = self.pending.first() else { return 0 };
+        let is_at_floor = first.seq == seq && first.consumer_seq.checked_sub(1) == Some(self.ack_floor.consumer);
+        if !is_at_floor || self.passed_over.is_some() {
+            return 0;
+        }
+        let end = seq.saturating_add(length).min(self.committed.stream.saturating_add(1));
+        let count = self.pending.shorten_first_run(end) as u64;
+        if count > 0 {
+            self.ack_floor = SequencePair { consumer: self.ack_floor.consumer + count, stream: seq + count - 1 };
+        }
+        count
+    }
+
     /// Advances the ack floor after a pending message was removed.
     pub(super) fn advance_ack_floor(&mut self, consumer_seq: u64, seq: u64) {
         if self.passed_over.is_some() {

@@ -228,6 +228,31 @@ impl Chunk {
         Some(found)
     }
 
+    /// Removes all but the last of the first entries that are committed, consecutive in both sequences and before `end`.
+    /// Returns how many it has removed.
+    #[inline]
+    pub(super) fn shorten_first_run(&mut self, end: u64) -> usize {
+        let Some(&first) = self.list.front() else { return 0 };
+        let mut length: usize = 0;
+        for entry in &self.list {
+            let is_next = entry.seq - first.seq == length as u64
+                && entry.consumer_seq.checked_sub(first.consumer_seq) == Some(length as u64);
+            if !is_next || entry.seq >= end || entry.removed || !entry.is_committed() {
+                break;
+            }
+            length += 1;
+        }
+        count_visits(length);
+        let count = length.saturating_sub(1);
+        for entry in self.list.drain(..count) {
+            self.counts.subtract(&self.deferred.apply(entry));
+        }
+        if count > 0 {
+            self.derived.take();
+        }
+        count
+    }
+
     /// Keeps the entries for which `keep` is true. It may change them.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut PendingEntry) -> bool) {
         count_visits(self.list.len());

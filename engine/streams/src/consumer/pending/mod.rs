@@ -192,6 +192,12 @@ impl Pending {
         Some(found)
     }
 
+    /// Like [`Chunk::shorten_first_run`]. The caller removes the run's last message, which also merges its chunk.
+    #[inline]
+    pub(super) fn shorten_first_run(&mut self, end: u64) -> usize {
+        self.change_chunk(0, |chunk| chunk.shorten_first_run(end)).unwrap_or(0)
+    }
+
     /// Drops an empty chunk or joins a small one with a neighbour, so that the chunks stay a quarter full on average.
     fn merge(&mut self, at: usize) {
         let len = self.chunks[at].len();

@@ -54,10 +54,19 @@ fn apply(operation: u8, seq: u64, pending: &mut Pending, model: &mut BTreeMap<u6
                 assert_eq!(pending.update(seq, stop), model.get_mut(&seq).map(stop));
             }
         }
-        12..=23 => assert_eq!(pending.remove(seq), model.remove(&seq)),
+        12 | 13 => {
+            let before: Vec<PendingEntry> = model.values().copied().collect();
+            let count = pending.shorten_first_run(seq);
+            for pair in before.windows(2).take(count) {
+                assert!(pair.iter().all(|entry| entry.is_committed() && entry.seq < seq));
+                assert_eq!((pair[1].seq, pair[1].consumer_seq), (pair[0].seq + 1, pair[0].consumer_seq + 1));
+                model.remove(&pair[0].seq);
+            }
+        }
+        14..=23 => assert_eq!(pending.remove(seq), model.remove(&seq)),
         _ => {
             let seq = if operation < 30 { model.keys().next_back().map_or(1, |last| last + 1 + seq % 2) } else { seq };
-            let entry = PendingEntry { unrecorded: u32::from(operation % 2), ..PendingEntry::new(seq, seq ^ 21) };
+            let entry = PendingEntry { unrecorded: u32::from(operation % 2), ..PendingEntry::new(seq, seq ^ 20) };
             if model.insert(seq, entry).is_some() {
                 pending.remove(seq);
             }

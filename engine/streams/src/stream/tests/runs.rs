@@ -74,12 +74,13 @@ proptest! {
     #[test]
     fn run_of_acks_has_the_outcome_of_single_records(
         retention in select(&["limits", "workqueue"][..]),
+        oldest in 0..24_u64,
         ranges in vec((1..24_u64, 1..8_u64, select(&["+ACK", "+ACK", "", "+TERM", "-NAK", "+WPI"][..])), 0..8),
     ) {
         let outcomes = ["", "confirm"].map(|reply| {
             let mut harness = Harness::with_pending(json!({"retention": retention}), 24);
             let mut run = Vec::new();
-            for &(first, length, payload) in &ranges {
+            for &(first, length, payload) in [(1, oldest, "+ACK")].iter().chain(&ranges) {
                 for seq in first..first + length {
                     push_ack(&mut run, "c", seq, reply, payload);
                 }
