@@ -14,8 +14,12 @@ const BACKLOG_LETTERS: usize = 4096;
 const BACKLOG_BYTES: usize = 8 << 20;
 /// Beyond this, a letter only refers to its message in the stream.
 const COPIED_BYTES_MAX: usize = 16 << 20;
-/// A batch ends with the letter that reaches this size.
-const BATCH_BYTES: usize = 256 << 10;
+/// A batch ends with the letter that reaches this size. Each batch costs a round trip and two fsyncs.
+const BATCH_BYTES: usize = 1 << 20;
+/// A batch that is sent again is smaller, because the first one may still be on a slow route.
+const REPEATED_BATCH_BYTES: usize = 256 << 10;
+/// The target stores a batch in one step.
+const BATCH_LETTERS_MAX: usize = 1024;
 /// The retry delay grows by this with each attempt, up to `ATTEMPTS_BEFORE_REPORT` times.
 const RETRY_STEP_NS: i64 = 500_000_000;
 /// A target is reported after this many batches without a response, which take 5 s.
@@ -135,12 +139,21 @@ impl Queue {
         self.attempts.sent += 1;
         self.attempts.due_ns = now_ns + RETRY_STEP_NS * self.attempts.sent.min(ATTEMPTS_BEFORE_REPORT);
         let mut batch = Batch::begin(&ctx.setup.name, epoch);
-        for (at, letter) in self.letters.iter().enumerate() {
+        let batch_bytes = if self.attempts.sent == 1 { BATCH_BYTES } else { REPEATED_BATCH_BYTES };
+        // The headers and the last letter need room too, and growing would copy the batch.
+        batch.reserve(2 * batch_bytes.min(self.copied_bytes));
+        for (at, letter) in self.letters.iter().enumerate().take(BATCH_LETTERS_MAX) {
             if at > 0 && !letter.is_loaded(store) {
                 break;
             }
+            let earlier_bytes = batch.len();
             match letter.push_to(&mut batch, &ctx.setup.name, store) {
-                Ok(()) if batch.len() < BATCH_BYTES => {}
+                // A very large letter goes alone, so that the others do not take it over the payload limit of a route.
+                Ok(()) if at > 0 && batch.len() > 2 * batch_bytes => {
+                    batch.truncate(earlier_bytes);
+                    break;
+                }
+                Ok(()) if batch.len() < batch_bytes => {}
                 Err(Unsendable::Unreadable(error)) if at == 0 => return self.report(target, &error, ctx.out),
                 Err(Unsendable::Looped) if at == 0 => {
                     return propose(&Receipt { target, epoch, last_id: letter.id, error: "" }, LOOPED, ctx.out);

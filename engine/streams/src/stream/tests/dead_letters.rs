@@ -6,7 +6,7 @@ use super::{config, setup, Harness, SECOND};
 use crate::entry::EntryBuilder;
 use crate::formats::Format;
 use crate::store::MemoryBlocks;
-use crate::stream::{decode_messages, Effects, InboundKind, Stream, StreamSetup};
+use crate::stream::{dead_letter_prefixes, decode_messages, Effects, InboundKind, Stream, StreamSetup};
 
 fn open(name: &str, extra: Value, blocks: MemoryBlocks) -> Stream<MemoryBlocks> {
     let setup = StreamSetup { name: name.into(), system_account: Some(9), ..setup() };
@@ -169,6 +169,36 @@ fn backlog_bounds_memory_and_stops_new_deliveries() {
         exchange(&mut origin, &mut target);
         assert_eq!(target.stored().iter().filter(|(_, stored)| *stored == payload).count(), count);
         assert_eq!(info(&mut origin)["num_pending"], 0);
+    }
+}
+
+#[test]
+fn batch_is_bounded_and_smaller_when_it_is_sent_again() {
+    for (count, bytes, first, repeated) in [(40, 64 << 10, 16, 4), (1100, 1, 1024, 900)] {
+        let payload = "x".repeat(bytes);
+        let mut origin = origin("limits", &vec![payload.as_str(); count]);
+        for seq in 1..=count {
+            respond(&mut origin, seq as u64, "+TERM");
+        }
+        let mut batches = take(&mut origin);
+        origin.advance(SECOND);
+        batches.extend(take(&mut origin));
+        let counts = Vec::from_iter(batches.iter().map(|batch| dead_letter_prefixes(batch).count()));
+        assert!(counts.len() == 2 && counts[0] == first && counts[1] <= repeated, "{counts:?}");
+    }
+}
+
+#[test]
+fn very_large_letter_has_a_batch_of_its_own() {
+    let large = "x".repeat(3 << 20);
+    let (mut origin, mut target) = (origin("limits", &["1", &large, "3"]), start("D", json!({})));
+    for seq in 1..=3 {
+        respond(&mut origin, seq, "+TERM");
+    }
+    for stored in 1..=3 {
+        give(&mut target, &take(&mut origin));
+        assert_eq!(target.seqs().len(), stored);
+        give(&mut origin, &take(&mut target));
     }
 }
 
