@@ -314,6 +314,35 @@ impl Cluster {
         self.member(node).exchange.push_incoming(bytes, 1);
     }
 
+    fn reply_to(&mut self, node: u32, id: u64) -> Option<&Reply> {
+        self.member(node).events.iter().find_map(|event| match event {
+            StreamEvent::RequestCompleted { request_id, reply } if *request_id == id => Some(reply),
+            _ => None,
+        })
+    }
+
+    /// Binds the stream's mirror or only source to the deliveries of `deliver_from_origin`.
+    fn attach_origin(&mut self, leader: u32) {
+        let query = serde_json::from_str(r#"{"sources":{}}"#).unwrap();
+        self.worker(leader).execute(Request::Query { group: GROUP, query, id: 7 });
+        self.wait_for("the source", |cluster| cluster.reply_to(leader, 7).is_some());
+        let Some(Reply::Query(QueryReply::Sources(sources))) = self.reply_to(leader, 7) else { panic!("no sources") };
+        let attach = format!(
+            r#"{{"key":{},"deliver":"$JS.M.x","identity":"i","label":"O","takes_acks":false}}"#,
+            sources[0].key
+        );
+        self.worker(leader).submit_command(&format!(r#"{{"attach_source":{attach}}}"#), 8);
+        self.wait_for("the attachment", |cluster| cluster.reply_to(leader, 8).is_some());
+    }
+
+    fn deliver_from_origin(&mut self, leader: u32, seq: u64, consumer_seq: u64, payload: &[u8]) {
+        let reply = format!("$JS.ACK.O.h.1.{seq}.{consumer_seq}.{seq}.0@s");
+        let tag = GROUP << KIND_BITS | InboundKind::Sourced as u32;
+        let mut bytes = Vec::new();
+        Record { tag, subject: b"$JS.M.x", reply: reply.as_bytes(), headers: b"", payload }.push(&mut bytes);
+        self.member(leader).exchange.push_incoming(bytes, 0);
+    }
+
     /// Publishes messages, and waits until each of them is acknowledged.
     fn publish(&mut self, count: usize, payload: &[u8]) {
         let node = self.leader(GROUP);

@@ -7,12 +7,10 @@ use natsfleet_core::subjects::site::leads_to_hub;
 
 use super::AckNumbers;
 use crate::api::StreamSetup;
-use crate::encoding::headers::parse_digits;
+use crate::encoding::headers::take_number;
 use crate::encoding::times::parse_duration;
 
 const PREFIX: &[u8] = b"$JS.ACK.";
-/// A number of so many digits cannot overflow.
-const SAFE_DIGITS_MAX: usize = 19;
 /// Smaller timestamps, which are before 2001, are placeholders in an ack subject that a client has built itself.
 const TIME_NS_MIN: i64 = 1_000_000_000_000_000_000;
 /// The tokens after `$JS.ACK.` in an ack subject with domain and account.
@@ -45,23 +43,6 @@ impl<'a> AckSubject<'a> {
         let consumer_seq = take_number(&mut rest)?;
         let time_ns = take_number(&mut rest).and_then(|time| time.try_into().ok()).filter(|&time| time >= TIME_NS_MIN);
         Some(Self { names: &tokens[..names_end], seq, consumer_seq, deliveries, time_ns: time_ns.unwrap_or(0) })
-    }
-}
-
-/// Takes the first token and its dot from `rest`, if the token is a decimal number.
-#[inline]
-fn take_number(rest: &mut &[u8]) -> Option<u64> {
-    let mut number: u64 = 0;
-    let mut digits = 0;
-    while let Some(digit @ b'0'..=b'9') = rest.get(digits) {
-        number = number.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
-        digits += 1;
-    }
-    let (token, after) = rest.split_at(digits);
-    *rest = if after.is_empty() { after } else { after.strip_prefix(b".")? };
-    match digits {
-        1..=SAFE_DIGITS_MAX => Some(number),
-        _ => parse_digits(token),
     }
 }
 

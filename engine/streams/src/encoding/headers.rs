@@ -80,6 +80,25 @@ pub(crate) fn parse_digits(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
 }
 
+/// Takes the first token and its dot from `rest`, if the token is a decimal number.
+#[inline]
+pub(crate) fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    // A number of so many digits cannot overflow.
+    const SAFE_DIGITS_MAX: usize = 19;
+    let mut number: u64 = 0;
+    let mut digits = 0;
+    while let Some(digit @ b'0'..=b'9') = rest.get(digits) {
+        number = number.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
+        digits += 1;
+    }
+    let (token, after) = rest.split_at(digits);
+    *rest = if after.is_empty() { after } else { after.strip_prefix(b".")? };
+    match digits {
+        1..=SAFE_DIGITS_MAX => Some(number),
+        _ => parse_digits(token),
+    }
+}
+
 /// Returns the block without the status on its first line, or `None` if it has none.
 #[inline]
 pub(crate) fn without_status(headers: &[u8]) -> Option<Vec<u8>> {

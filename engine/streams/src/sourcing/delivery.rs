@@ -1,6 +1,8 @@
 //! Reads the reply subject and the headers of a delivery from the origin.
 
-use crate::encoding::headers::{disable_full_rollup, find_header, find_number, push_line, push_number};
+use crate::encoding::headers::{
+    disable_full_rollup, find_header, find_number, push_line, push_number, push_with, take_number,
+};
 
 /// How often a message has entered an account or domain since it was first sourced. Absent for 0.
 const HOPS: &str = "Natsfleet-Source-Hops";
@@ -18,22 +20,25 @@ pub(super) struct DeliveryMetadata<'a> {
 }
 
 pub(super) fn parse_delivery_metadata(reply: &[u8]) -> Option<DeliveryMetadata<'_>> {
-    let numeric = |token: Option<&[u8]>| token.is_some_and(|t| !t.is_empty() && t.iter().all(u8::is_ascii_digit));
-    let mut rest = reply.strip_prefix(b"$JS.ACK.")?.splitn(8, |&byte| byte == b'.').skip(2).take(4);
-    let short = (0..4).all(|_| numeric(rest.next()));
-    let before = if short { 5 } else { 7 };
-    let mut tokens = reply.splitn(before + 4, |&byte| byte == b'.').skip(before);
-    let number = |token: Option<&[u8]>| std::str::from_utf8(token?).ok()?.parse().ok();
-    let (seq, consumer_seq) = (number(tokens.next())?, number(tokens.next())?);
-    let (time_ns, rest): (u64, _) = (number(tokens.next())?, tokens.next()?);
-    let (pending, subject) = rest.split_at_checked(memchr::memchr(b'@', rest)?)?;
-    Some(DeliveryMetadata {
-        seq,
-        consumer_seq,
-        time_ns: time_ns as i64,
-        pending: number(Some(pending))?,
-        subject: subject.get(1..)?,
-    })
+    // The numbers follow the names of the stream and the consumer. The long format has a domain and an account before those.
+    let rest = skip_two_tokens(reply.strip_prefix(b"$JS.ACK.")?)?;
+    parse_numbers_and_subject(rest).or_else(|| parse_numbers_and_subject(skip_two_tokens(rest)?))
+}
+
+fn skip_two_tokens(text: &[u8]) -> Option<&[u8]> {
+    text.splitn(3, |&byte| byte == b'.').nth(2)
+}
+
+/// Parses `<deliveries>.<seq>.<consumer seq>.<time>.<pending>@<subject>`.
+fn parse_numbers_and_subject(text: &[u8]) -> Option<DeliveryMetadata<'_>> {
+    let end = memchr::memchr(b'@', text)?;
+    let mut numbers = &text[..end];
+    take_number(&mut numbers)?;
+    let seq = take_number(&mut numbers)?;
+    let consumer_seq = take_number(&mut numbers)?;
+    let time_ns = take_number(&mut numbers)? as i64;
+    let pending = take_number(&mut numbers)?;
+    numbers.is_empty().then_some(DeliveryMetadata { seq, consumer_seq, time_ns, pending, subject: &text[end + 1..] })
 }
 
 /// Returns `None` for a message that was never sourced, whose publisher may have set the header.
@@ -57,6 +62,12 @@ pub(super) fn copy_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&st
             || (source.is_some() && line.strip_prefix(HOPS.as_bytes()).is_some_and(|rest| rest.starts_with(b":")))
     };
     out.clear();
+    if headers.is_empty() {
+        if let Some(source) = source {
+            push_with(out, b"", |lines| push_line(lines, "Nats-Stream-Source", source.as_bytes()));
+        }
+        return;
+    }
     // A mirror has no messages but its origin's, so it follows every rollup.
     let disabled = source.map(|_| disable_full_rollup(headers));
     let headers = disabled.as_deref().unwrap_or(headers);
@@ -87,10 +98,17 @@ mod tests {
     #[test]
     fn parses_both_reply_subject_formats() {
         let want = DeliveryMetadata { seq: 7, consumer_seq: 9, time_ns: 5, pending: 3, subject: b"a.b.1.2.3.4.5" };
-        for prefix in ["$JS.ACK.S.c.1", "$JS.ACK._.szMpdrwD.S.c.1"] {
+        for prefix in ["$JS.ACK.S.c.1", "$JS.ACK.12.34.1", "$JS.ACK._.szMpdrwD.S.c.1", "$JS.ACK._.szMpdrwD.12.34.1"] {
             let reply = format!("{prefix}.7.9.5.3@a.b.1.2.3.4.5");
             assert_eq!(parse_delivery_metadata(reply.as_bytes()).as_ref(), Some(&want), "{reply}");
         }
-        assert_eq!(parse_delivery_metadata(b"$JS.FC.S.c.1234"), None);
+        for reply in [
+            "$JS.FC.S.c.1234",
+            "$JS.ACK.S.c.1.7.9.5.3",
+            "$JS.ACK.S.c.1..9.5.3@a",
+            "$JS.ACK.S.c.1.18446744073709551616.9.5.3@a",
+        ] {
+            assert_eq!(parse_delivery_metadata(reply.as_bytes()), None, "{reply}");
+        }
     }
 }

@@ -68,6 +68,17 @@ enum Outcome {
     Rejected(Rejection),
 }
 
+/// Where a stream is expected to store the messages that it copies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CopyPlace {
+    /// Under the next sequence, like a publish.
+    Next,
+    /// Under the sequence and the timestamp that they have in the origin.
+    AsInOrigin,
+    /// A mirror of a bucket may start over at any record, and then collects its messages apart.
+    Unknown,
+}
+
 /// A stream's mirror or sources.
 #[derive(Debug, Default)]
 pub(crate) struct Sourcing {
@@ -274,6 +285,14 @@ impl Sourcing {
     #[inline]
     fn mirror(&self) -> Option<&Source> {
         self.sources.as_slice().first().filter(|source| source.origin.is_mirror)
+    }
+
+    pub(crate) fn copy_place(&self) -> CopyPlace {
+        match self.mirror() {
+            None => CopyPlace::Next,
+            Some(mirror) if mirror.origin.converges => CopyPlace::Unknown,
+            Some(_) => CopyPlace::AsInOrigin,
+        }
     }
 
     /// Returns whether the stream is a mirror that has begun to copy its bucket again, and has not caught up since.

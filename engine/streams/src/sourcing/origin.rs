@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::sites::SiteRules;
-use crate::api::{compile_transform, StreamConfig, TransformConfig};
+use crate::api::{compile_transform, AttachSource, StreamConfig, TransformConfig};
 use crate::history::is_bucket;
 
 /// The fields of a source configuration that the engine uses.
@@ -82,14 +82,27 @@ impl Origin {
         subject
     }
 
-    /// Returns the value of `Nats-Stream-Source` for a message. A mirror adds none.
-    pub(super) fn source_header(&self, label: &str, seq: u64, subject: &[u8], identity: &str) -> Option<String> {
-        (!self.is_mirror).then(|| {
-            let Self { filters, destinations, .. } = self;
-            let from = String::from_utf8_lossy(subject);
-            let full = format!("{label} {seq} {filters} {destinations} {from} {identity}");
-            full.trim_end().to_string() // older servers send no stream identity
-        })
+    /// Returns the value of `Nats-Stream-Source` for a message, which it writes into `buffer`. A mirror adds none.
+    pub(super) fn source_header<'a>(
+        &self,
+        consumer: &AttachSource,
+        seq: u64,
+        subject: &[u8],
+        buffer: &'a mut String,
+    ) -> Option<&'a str> {
+        if self.is_mirror {
+            return None;
+        }
+        let mut digits = itoa::Buffer::new();
+        let subject = String::from_utf8_lossy(subject);
+        buffer.clear();
+        buffer.push_str(&consumer.label);
+        for field in [digits.format(seq), &self.filters, &self.destinations, &subject, &consumer.identity] {
+            buffer.push(' ');
+            buffer.push_str(field);
+        }
+        // Older servers send no stream identity.
+        Some(buffer.trim_end())
     }
 }
 

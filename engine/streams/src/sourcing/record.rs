@@ -50,11 +50,16 @@ impl<'a> SourcedMessage<'a> {
         Self::read(Reader(body)).map(|sourced| sourced.message.subject)
     }
 
-    /// Returns the message of a record that a restore has proposed, unless the record only skips sequences.
-    pub(crate) fn restored_in(body: &'a [u8]) -> Option<Message<'a>> {
-        let Self { key, seq, time_ns, message, .. } = Self::read(Reader(body))?;
+    /// Returns the message of a record, with its sequence and timestamp in the origin, unless the record only skips sequences.
+    pub(crate) fn message_in(body: &'a [u8]) -> Option<Message<'a>> {
+        let Self { seq, time_ns, message, .. } = Self::read(Reader(body))?;
         let InboundMessage { subject, headers, payload, .. } = message;
-        (key == RESTORED && !subject.is_empty()).then_some(Message { seq, time_ns, subject, headers, payload })
+        (!subject.is_empty()).then_some(Message { seq, time_ns, subject, headers, payload })
+    }
+
+    /// Returns whether a restore has proposed a record.
+    pub(crate) fn is_restored(body: &[u8]) -> bool {
+        Reader(body).u64() == Some(RESTORED)
     }
 
     pub(crate) fn propose(&self, out: &mut Effects) {

@@ -1,8 +1,9 @@
 //! Predicts the blocks that a stream's new entries will produce, so that their payloads are written once.
 //! See `docs/design/storage.md#payload-files`.
 //!
-//! The prediction is that every publish is stored unchanged under the next sequence, and every restored message under its
-//! own. The store verifies it. The blocks are drafted as the entries arrive, while the WAL's previous write is in flight.
+//! The prediction is that every published or sourced message is stored unchanged under the next sequence, and every mirrored
+//! or restored one under its own. The store verifies it. The blocks are drafted as the entries arrive, while the WAL's
+//! previous write is in flight.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::entry::{self, InboundMessage, InboundMessages, RecordKind};
 use crate::formats::Format;
 use crate::history::is_bucket;
 use crate::raft::{PayloadPlan, UnappliedEntry};
-use crate::sourcing::SourcedMessage;
+use crate::sourcing::{CopyPlace, SourcedMessage};
 use crate::store::{BlockDraft, BlockStorage, Message};
 use crate::wal::{ExternalParts, PayloadFile, PayloadRef, EXTERNAL_BYTES_MIN};
 
@@ -28,29 +29,45 @@ pub struct PlanLimits {
 
 /// A message that an entry is expected to store.
 enum Expected<'a> {
-    Published(InboundMessage<'a>),
-    Restored(Message<'a>),
+    /// It gets the next sequence and timestamp.
+    Next(InboundMessage<'a>),
+    /// It keeps its own.
+    Numbered(Message<'a>),
 }
 
 impl Expected<'_> {
     fn payload_bytes(&self) -> usize {
         match self {
-            Self::Published(message) => message.payload.len(),
-            Self::Restored(message) => message.payload.len(),
+            Self::Next(message) => message.payload.len(),
+            Self::Numbered(message) => message.payload.len(),
         }
     }
 }
 
-fn expected_in(data: &[u8]) -> impl Iterator<Item = Expected<'_>> {
-    entry::records_of(data).flat_map(|(kind, body)| {
+/// Returns the message of a `Sourced` record.
+fn expected_copy(body: &[u8], place: CopyPlace) -> Option<Expected<'_>> {
+    let message = SourcedMessage::message_in(body)?;
+    let Message { subject, headers, payload, .. } = message;
+    match place {
+        _ if SourcedMessage::is_restored(body) => Some(Expected::Numbered(message)),
+        CopyPlace::AsInOrigin => Some(Expected::Numbered(message)),
+        CopyPlace::Next => {
+            Some(Expected::Next(InboundMessage { subject, headers, payload, ..InboundMessage::default() }))
+        }
+        CopyPlace::Unknown => None,
+    }
+}
+
+fn expected_in(data: &[u8], place: CopyPlace) -> impl Iterator<Item = Expected<'_>> {
+    entry::records_of(data).flat_map(move |(kind, body)| {
         let published = if kind == RecordKind::Publishes { body } else { &[] };
-        let restored = if kind == RecordKind::Sourced { SourcedMessage::restored_in(body) } else { None };
-        InboundMessages::new(published).map(Expected::Published).chain(restored.map(Expected::Restored))
+        let copied = if kind == RecordKind::Sourced { expected_copy(body, place) } else { None };
+        InboundMessages::new(published).map(Expected::Next).chain(copied)
     })
 }
 
-fn expected_in_all<'a>(entries: &'a [UnappliedEntry<'a>]) -> impl Iterator<Item = Expected<'a>> {
-    entries.iter().flat_map(|entry| expected_in(entry.data))
+fn expected_in_all<'a>(entries: &'a [UnappliedEntry<'a>], place: CopyPlace) -> impl Iterator<Item = Expected<'a>> {
+    entries.iter().flat_map(move |entry| expected_in(entry.data, place))
 }
 
 fn size_of(entries: &[UnappliedEntry<'_>]) -> usize {
@@ -63,6 +80,7 @@ struct Prediction {
     seq: u64,
     stamp_ns: i64,
     time_ns: i64,
+    copy_place: CopyPlace,
 }
 
 impl Prediction {
@@ -70,14 +88,14 @@ impl Prediction {
     fn advance<'a>(&mut self, data: &'a [u8], mut on_message: impl FnMut(Message<'a>)) {
         self.time_ns = entry::decode(data).map_or(self.time_ns, |(time_ns, _)| time_ns.max(self.time_ns));
         let format = entry::format_of(data).unwrap_or(Format::V1);
-        for expected in expected_in(data) {
+        for expected in expected_in(data, self.copy_place) {
             let message = match expected {
-                Expected::Published(InboundMessage { subject, headers, payload, .. }) => {
+                Expected::Next(InboundMessage { subject, headers, payload, .. }) => {
                     let time_ns = next_timestamp(self.time_ns, self.stamp_ns, format);
                     Message { seq: self.seq + 1, time_ns, subject, headers, payload }
                 }
-                Expected::Restored(message) if message.seq > self.seq => message,
-                Expected::Restored(_) => continue,
+                Expected::Numbered(message) if message.seq > self.seq => message,
+                Expected::Numbered(_) => continue,
             };
             self.seq = message.seq;
             self.stamp_ns = message.time_ns;
@@ -159,7 +177,8 @@ impl<B: BlockStorage> Stream<B> {
     pub fn draft_blocks(&mut self, entries: &[UnappliedEntry<'_>], limits: PlanLimits) {
         let Some(newest) = entries.last() else { return };
         // This spares a stream of small messages a look at all of them in each call.
-        let is_small = expected_in(newest.data).nth(newest.data.len() / limits.message_bytes_min).is_some();
+        let mut messages = expected_in(newest.data, self.sourcing.copy_place());
+        let is_small = messages.nth(newest.data.len() / limits.message_bytes_min).is_some();
         if !is_small && self.can_predict(limits) {
             let earlier = self.drafts.take();
             self.drafts = self.extend_drafts(earlier, entries, limits, Write::Open);
@@ -217,8 +236,12 @@ impl<B: BlockStorage> Stream<B> {
     /// Returns the prediction before the first new entry.
     fn predict_start(&self, entries: &[UnappliedEntry<'_>]) -> Prediction {
         let totals = self.store().totals();
-        let mut prediction =
-            Prediction { seq: totals.last_seq, stamp_ns: totals.last_time_ns, time_ns: self.env.time_ns() };
+        let mut prediction = Prediction {
+            seq: totals.last_seq,
+            stamp_ns: totals.last_time_ns,
+            time_ns: self.env.time_ns(),
+            copy_place: self.sourcing.copy_place(),
+        };
         for entry in entries.iter().take_while(|entry| !entry.is_new) {
             prediction.advance(entry.data, |_| {});
         }
@@ -238,13 +261,14 @@ impl<B: BlockStorage> Stream<B> {
         let rest = &new[earlier.as_ref().map_or(0, |drafts| drafts.entries.len())..];
         let drafted_messages = earlier.as_ref().map_or(0, |drafts| drafts.messages);
         let count_max = (size_of(new) / limits.message_bytes_min).checked_sub(drafted_messages)?;
-        if expected_in_all(rest).nth(count_max).is_some() {
+        let place = self.sourcing.copy_place();
+        if expected_in_all(rest, place).nth(count_max).is_some() {
             return None;
         }
         let mut drafts = match earlier {
             Some(drafts) => drafts,
             None => {
-                let payload_bytes: usize = expected_in_all(new).map(|message| message.payload_bytes()).sum();
+                let payload_bytes: usize = expected_in_all(new, place).map(|message| message.payload_bytes()).sum();
                 let first = new.first().filter(|_| payload_bytes >= limits.file_bytes_min)?;
                 Box::new(Drafts::new(first.index, self.predict_start(entries)))
             }

@@ -33,13 +33,6 @@ impl Cluster {
         self.sent.clear();
         leader
     }
-
-    fn reply_to(&mut self, node: u32, id: u64) -> Option<&Reply> {
-        self.member(node).events.iter().find_map(|event| match event {
-            StreamEvent::RequestCompleted { request_id, reply } if *request_id == id => Some(reply),
-            _ => None,
-        })
-    }
 }
 
 #[test]
@@ -235,22 +228,11 @@ fn burst_from_an_origin_is_proposed_in_entries_of_ordinary_size_and_few_at_a_tim
     const COUNT: u64 = 1200;
     let (mut cluster, _) = Cluster::with(3, r#"{"name":"S","mirror":{"name":"O"}}"#);
     let leader = cluster.leader(GROUP);
-    let query = serde_json::from_str(r#"{"sources":{}}"#).unwrap();
-    cluster.worker(leader).execute(Request::Query { group: GROUP, query, id: 7 });
-    cluster.wait_for("the source", |cluster| cluster.reply_to(leader, 7).is_some());
-    let Some(Reply::Query(QueryReply::Sources(sources))) = cluster.reply_to(leader, 7) else { panic!("no sources") };
-    let attach =
-        format!(r#"{{"key":{},"deliver":"$JS.M.x","identity":"i","label":"O","takes_acks":false}}"#, sources[0].key);
-    cluster.worker(leader).submit_command(&format!(r#"{{"attach_source":{attach}}}"#), 8);
-    cluster.wait_for("the attachment", |cluster| cluster.reply_to(leader, 8).is_some());
+    cluster.attach_origin(leader);
     let applied = |cluster: &mut Cluster| cluster.worker(leader).replicas.get(GROUP).unwrap().stream().applied();
     let before = applied(&mut cluster);
     for seq in 1..=COUNT {
-        let (reply, mut bytes) = (format!("$JS.ACK.O.h.1.{seq}.{seq}.{seq}.0@s"), Vec::new());
-        let tag = GROUP << KIND_BITS | InboundKind::Sourced as u32;
-        Record { tag, subject: b"$JS.M.x", reply: reply.as_bytes(), headers: b"", payload: &[0; 10_000] }
-            .push(&mut bytes);
-        cluster.member(leader).exchange.push_incoming(bytes, 0);
+        cluster.deliver_from_origin(leader, seq, seq, &[0; 10_000]);
     }
     cluster.wait_for("the messages", |cluster| {
         assert!(cluster.worker(leader).raft.unapplied(GROUP).count() < 20);

@@ -141,6 +141,31 @@ fn restored_batch_with_gaps_is_written_once() {
 }
 
 #[test]
+fn burst_from_an_origin_with_gaps_is_written_once() {
+    for config in [r#"{"name":"S","mirror":{"name":"O"}}"#, r#"{"name":"S","sources":[{"name":"O"}]}"#] {
+        let (mut cluster, placement) = Cluster::with(1, config);
+        let leader = cluster.leader(GROUP);
+        cluster.attach_origin(leader);
+        cluster.deliver_from_origin(leader, 1, 1, &payload(1));
+        cluster.expect_payloads(leader, 1..=1);
+        let seqs = (1..=1).chain(3..=10).chain(14..=BATCH);
+        for (consumer_seq, seq) in (1..).zip(seqs.clone()).skip(1) {
+            cluster.deliver_from_origin(leader, seq as u64, consumer_seq, &payload(seq));
+        }
+        cluster.expect_payloads(leader, seqs.clone());
+        assert_eq!((cluster.payload_files(leader).len(), cluster.shared_blocks(leader)), (1, 1), "{config}");
+        let hash = cluster.hash(leader);
+        for _ in 0..2 {
+            cluster.restart(leader, &placement, config);
+            cluster.expect_payloads(leader, seqs.clone());
+            assert_eq!(cluster.hash(leader), hash, "{config}");
+            cluster.checkpoint(leader);
+        }
+        assert!(cluster.warnings().is_empty(), "{:?}", cluster.warnings());
+    }
+}
+
+#[test]
 fn blocks_that_are_drafted_in_several_steps_hold_the_entries_that_are_written() {
     let limits = PlanLimits { file_bytes_min: 2 << 20, message_bytes_min: 1 << 10 };
     let entry = |seq: usize| {

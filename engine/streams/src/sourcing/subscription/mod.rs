@@ -59,8 +59,9 @@ pub(super) struct SourceSubscription {
     pub(super) active_ns: Option<i64>,
     /// Why the next message cannot be stored.
     pub(super) error: Option<ApiError>,
-    /// Reusable buffer.
+    /// Reusable buffers.
     headers: Vec<u8>,
+    source_header: String,
 }
 
 impl SourceSubscription {
@@ -147,11 +148,11 @@ impl SourceSubscription {
                 return;
             }
         }
-        let AttachSource { key, label, identity, .. } = &self.consumer;
+        let AttachSource { key, identity, .. } = &self.consumer;
         copy_headers(
             &mut self.headers,
             substitute.as_ref().map_or(message.headers, String::as_bytes),
-            origin.source_header(label, seq, subject, identity).as_deref(),
+            origin.source_header(&self.consumer, seq, subject, &mut self.source_header),
             origin.is_external_source || self.consumer.is_behind_mirror,
         );
         if ctx.config.metadata.is_merged && !origin.is_mirror {
