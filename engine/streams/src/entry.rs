@@ -10,6 +10,8 @@ use crate::formats::Format;
 
 /// Version and time.
 const HEADER_BYTES: usize = 9;
+/// Room for the records with which a leader completes an entry. Without it, those few bytes would copy the whole entry.
+const CLOSING_BYTES: usize = 128;
 /// Size of an intake record before its subject. The record's length field excludes itself.
 pub const INTAKE_HEADER_BYTES: usize = 20;
 
@@ -48,6 +50,7 @@ pub enum RecordKind {
 }
 
 impl RecordKind {
+    #[inline]
     fn from_code(number: u8) -> Option<Self> {
         [
             Self::Publishes,
@@ -109,18 +112,25 @@ impl EntryBuilder {
         &self.bytes
     }
 
-    /// Makes room for an entry of this total size.
+    /// Makes room for an entry of this total size. Unlike a growing `Vec`, it copies only the bytes that are in use.
+    #[inline]
     pub fn reserve(&mut self, total: usize) {
-        self.bytes.reserve(total.saturating_sub(self.bytes.len()));
+        if total > self.bytes.capacity() {
+            let mut larger = Vec::with_capacity(total.max(2 * self.bytes.len()) + CLOSING_BYTES);
+            larger.extend_from_slice(&self.bytes);
+            self.bytes = larger;
+        }
     }
 
     /// Appends complete intake records published to this stream.
     pub fn push_publishes(&mut self, run: &[u8]) {
+        self.reserve(self.len() + RECORD_HEADER_BYTES + run.len());
         push_record(&mut self.bytes, RecordKind::Publishes, |bytes| bytes.extend_from_slice(run));
     }
 
     /// Appends the records that the stream proposed.
     pub fn push_records(&mut self, proposed: &[u8]) {
+        self.reserve(self.len() + proposed.len());
         self.bytes.extend_from_slice(proposed);
     }
 
@@ -214,6 +224,7 @@ impl Records<'_> {
 impl<'a> Iterator for Records<'a> {
     type Item = (RecordKind, &'a [u8]);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let kind = RecordKind::from_code(self.0.u8()?)?;
         let length = self.0.u32()? as usize;
@@ -312,6 +323,17 @@ mod tests {
         assert_eq!(now, 42);
         assert_eq!(records, [(RecordKind::Publishes, &run[..]), (RecordKind::Time, &[][..])]);
         assert_eq!(InboundMessages::new(records[0].1).collect::<Vec<_>>(), [one, two]);
+    }
+
+    #[test]
+    fn closing_record_does_not_move_a_large_entry() {
+        for push in [EntryBuilder::push_publishes, EntryBuilder::push_records] {
+            let mut entry = EntryBuilder::new(1);
+            push(&mut entry, &vec![0; 1 << 20]);
+            let capacity = entry.bytes.capacity();
+            entry.push_record(RecordKind::Publisher, |body| body.extend_from_slice(&[0; 17]));
+            assert_eq!(entry.bytes.capacity(), capacity);
+        }
     }
 
     #[test]

@@ -15,7 +15,8 @@ impl BufferPool {
     /// Starts an entry whose first batch has `bytes` bytes.
     pub(super) fn new_entry(&mut self, bytes: usize, now_ns: i64) -> EntryBuilder {
         // An entry may stay in memory for a while, so a small one must not hold a large buffer.
-        match self.buffers.iter().position(|buffer| buffer.capacity() / 4 <= bytes) {
+        let fits = |buffer: &Vec<u8>| (buffer.capacity() / 4..buffer.capacity()).contains(&bytes);
+        match self.buffers.iter().position(fits) {
             Some(at) => EntryBuilder::with_buffer(self.buffers.swap_remove(at), now_ns),
             None => EntryBuilder::new(now_ns),
         }

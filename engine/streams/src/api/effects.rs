@@ -74,7 +74,11 @@ impl Effects {
         builder.subject(|out| out.extend_from_slice(subject));
         builder.reply(|out| out.extend_from_slice(reply));
         builder.headers(|out| out.extend_from_slice(headers));
-        builder.payload(|out| out.extend_from_slice(payload));
+        builder.payload(|out| {
+            // The line end after a large payload would otherwise grow the buffer, and copy the payload again.
+            out.reserve(payload.len() + b"\r\n".len());
+            out.extend_from_slice(payload);
+        });
     }
 
     /// Checks for interest in `subject`. The watch ID is reported back if there is none, or if it was gone and returns.
