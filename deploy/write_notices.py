@@ -49,9 +49,14 @@ def read_host() -> str:
     ).stdout.strip()
 
 
+def is_licence(path: Path) -> bool:
+    """Return whether a file is named like a licence, or is in the folder in which REUSE keeps them."""
+    return path.is_file() and (LICENCE_FILE.fullmatch(path.name) is not None or path.parent.name == "LICENSES")
+
+
 def describe(crate: Crate) -> str:
     """Return a crate's licence files, including those of the code that it bundles."""
-    paths = sorted(path for path in crate.directory.rglob("*") if path.is_file() and LICENCE_FILE.fullmatch(path.name))
+    paths = sorted(path for path in crate.directory.rglob("*") if is_licence(path))
     if not paths:
         sys.exit(f"{crate.name} has no licence file in {crate.directory}, so the wheel cannot carry its notice")
     texts = [

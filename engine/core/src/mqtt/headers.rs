@@ -57,7 +57,7 @@ impl Block {
     pub fn live(publish: &Publish<'_>, subject: &[u8]) -> Self {
         let mut block = Self::with_flags(publish);
         if publish.qos > 0 {
-            block.number(STORED, crc32c::crc32c(subject).into());
+            block.number(STORED, natsfleet_checksum::crc32c(subject).into());
         }
         let is_reserved = |name: &[u8]| name.eq_ignore_ascii_case(REQUEST_INFO) || name.starts_with(BATCH_PREFIX);
         block.properties(publish.properties, is_reserved);
@@ -111,7 +111,7 @@ impl Block {
             stored.line(name, value);
         }
         let mut live = Self(stored.0.clone());
-        live.number(STORED, crc32c::crc32c(subject).into());
+        live.number(STORED, natsfleet_checksum::crc32c(subject).into());
         if header_fields(headers).any(|(name, _)| name == EXPIRY) {
             stored.number(TIME, wall_ms);
         }
@@ -283,7 +283,9 @@ impl<'a> Summary<'a> {
     /// with its headers, under a subject that it was not stored under.
     #[inline]
     pub fn is_stored_as(&self, subject: &[u8]) -> bool {
-        self.qos > 0 && !self.is_imported && self.checksum.is_none_or(|checksum| checksum == crc32c::crc32c(subject))
+        self.qos > 0
+            && !self.is_imported
+            && self.checksum.is_none_or(|checksum| checksum == natsfleet_checksum::crc32c(subject))
     }
 
     /// Returns the wall-clock time at which a stored message expires.

@@ -41,13 +41,13 @@ impl LastKnown {
             time_ns: time_ns.parse().ok()?,
             provisional_since_ns: Some(since_ns.parse().ok()?).filter(|&since_ns| since_ns != 0),
         };
-        (checksum.parse() == Ok(crc32c::crc32c(body.as_bytes()))).then_some(known)
+        (checksum.parse() == Ok(natsfleet_checksum::crc32c(body.as_bytes()))).then_some(known)
     }
 
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         let Self { boot_id, boot_ns, time_ns, provisional_since_ns } = self;
         let body = format!("{MAGIC} {boot_id} {boot_ns} {time_ns} {}", provisional_since_ns.unwrap_or(0));
-        let line = format!("{body} {}", crc32c::crc32c(body.as_bytes()));
+        let line = format!("{body} {}", natsfleet_checksum::crc32c(body.as_bytes()));
         let mut file =
             OpenOptions::new().write(true).create(true).truncate(false).mode(FILE_MODE).open(directory.join(FILE))?;
         file.write_all(format!("{line:LINE_BYTES$}\n").as_bytes())

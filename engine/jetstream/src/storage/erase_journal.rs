@@ -49,13 +49,14 @@ impl Journal {
             out.extend_from_slice(&patch.position.to_le_bytes());
             push_bytes(&mut out, &patch.bytes);
         }
-        out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
+        out.extend_from_slice(&natsfleet_checksum::crc32c(&out).to_le_bytes());
         out
     }
 
     /// Returns `None` for an incomplete journal, whose writes have not begun.
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let is_intact = |(body, checksum): &(&[u8], &[u8; 4])| crc32c::crc32c(body).to_le_bytes() == **checksum;
+        let is_intact =
+            |(body, checksum): &(&[u8], &[u8; 4])| natsfleet_checksum::crc32c(body).to_le_bytes() == **checksum;
         let (mut rest, _) = bytes.split_last_chunk().filter(is_intact)?;
         let name = FileName::parse(std::str::from_utf8(take_bytes(&mut rest)?).ok()?)?;
         let (header, mut patches) = (take_bytes(&mut rest)?.to_vec(), Vec::new());

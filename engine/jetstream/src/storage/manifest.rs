@@ -90,7 +90,7 @@ fn seal<const BYTES: usize>(fields: &[&[u8]]) -> [u8; BYTES] {
         record[at..at + field.len()].copy_from_slice(field);
         at += field.len();
     }
-    let checksum = crc32c::crc32c(&record[..BYTES - 4]);
+    let checksum = natsfleet_checksum::crc32c(&record[..BYTES - 4]);
     record[BYTES - 4..].copy_from_slice(&checksum.to_le_bytes());
     record
 }

@@ -208,7 +208,9 @@ impl Cluster {
             body[at..at + 4].copy_from_slice(&field);
         }
         if !body.windows(4).any(|group| group == BYSTANDER.to_le_bytes()) {
-            self.nodes[index].raft.step(&[&crc32c::crc32c(&body).to_le_bytes(), &body[..]].concat(), self.now_ns);
+            self.nodes[index]
+                .raft
+                .step(&[&natsfleet_checksum::crc32c(&body).to_le_bytes(), &body[..]].concat(), self.now_ns);
         }
     }
 

@@ -246,7 +246,7 @@ impl Nodes {
                 packet.append(&mut peer.keep_alives);
             }
             for mut packet in heartbeat.into_iter().chain(peer.packets.drain(..)) {
-                let checksum = crc32c::crc32c(&packet[4..]);
+                let checksum = natsfleet_checksum::crc32c(&packet[4..]);
                 packet[..4].copy_from_slice(&checksum.to_le_bytes());
                 to.push((*node, packet));
             }
@@ -263,7 +263,7 @@ impl Nodes {
     ) -> Option<(u32, LivenessChange, Reader<'a>)> {
         let mut reader = Reader(packet);
         let checksum = reader.u32()?;
-        if crc32c::crc32c(packet.get(4..)?) != checksum {
+        if natsfleet_checksum::crc32c(packet.get(4..)?) != checksum {
             return None;
         }
         let (node, incarnation, meta_id, is_full) = (reader.u32()?, reader.u32()?, reader.u64()?, reader.u8()? > 0);

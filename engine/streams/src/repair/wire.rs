@@ -39,13 +39,15 @@ fn seal(numbers: [u64; 2], sets: &[&SeqSet], rest: &[u8]) -> Vec<u8> {
     numbers.into_iter().for_each(|number| Writer(&mut out).u64(number));
     sets.iter().for_each(|set| set.write(&mut out));
     out.extend_from_slice(rest);
-    out.extend_from_slice(&crc32c::crc32c(&out).to_le_bytes());
+    out.extend_from_slice(&natsfleet_checksum::crc32c(&out).to_le_bytes());
     out
 }
 
 fn unseal(bytes: &[u8]) -> Option<Reader<'_>> {
     let (body, checksum) = bytes.split_last_chunk()?;
-    body.strip_prefix(&[VERSION]).filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*checksum)).map(Reader)
+    body.strip_prefix(&[VERSION])
+        .filter(|_| natsfleet_checksum::crc32c(body) == u32::from_le_bytes(*checksum))
+        .map(Reader)
 }
 
 impl Request {

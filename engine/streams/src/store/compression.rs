@@ -35,7 +35,7 @@ pub(super) fn compress_block(block: &[u8]) -> Vec<u8> {
     let mut file = MAGIC.to_vec();
     file.extend_from_slice(&(ends.len() as u32).to_le_bytes());
     ends.iter().for_each(|end| file.extend_from_slice(&end.to_le_bytes()));
-    file.extend_from_slice(&crc32c::crc32c(&file).to_le_bytes());
+    file.extend_from_slice(&natsfleet_checksum::crc32c(&file).to_le_bytes());
     file.extend_from_slice(&parts);
     file
 }

@@ -55,7 +55,7 @@ impl StateReader {
             let rest = &self.pieces[0][self.at..];
             let (filled, unfilled) = buffer.split_at_mut(rest.len().min(buffer.len()));
             filled.copy_from_slice(&rest[..filled.len()]);
-            self.checksum = crc32c::crc32c_append(self.checksum, filled);
+            self.checksum = natsfleet_checksum::crc32c_append(self.checksum, filled);
             self.at += filled.len();
             if filled.len() == rest.len() {
                 self.pieces.pop_front();

@@ -21,7 +21,7 @@ pub(super) fn file_bytes(segment: &Segment) -> u64 {
 pub(super) fn encode(block: u64, columns: &Columns) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(columns.subjects.len() * 8 + 4);
     [&columns.subjects, &columns.offsets].into_iter().for_each(|list| push_u32s(&mut bytes, list));
-    let checksum = crc32c::crc32c_append(block as u32, &bytes);
+    let checksum = natsfleet_checksum::crc32c_append(block as u32, &bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
     bytes
 }
@@ -32,7 +32,7 @@ pub(super) fn read(blocks: &impl BlockStorage, block: u64, length: u64) -> Optio
     blocks.read(FileName::Index(block), 0, &mut bytes).ok()?;
     let (body, checksum) = bytes.split_last_chunk()?;
     let (subjects, offsets) = body.split_at(body.len() / 2);
-    let is_intact = crc32c::crc32c_append(block as u32, body) == u32::from_le_bytes(*checksum);
+    let is_intact = natsfleet_checksum::crc32c_append(block as u32, body) == u32::from_le_bytes(*checksum);
     is_intact.then(|| Columns::new(to_u32s(subjects), to_u32s(offsets)))
 }
 

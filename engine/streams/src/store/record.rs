@@ -13,7 +13,7 @@
 
 use std::ops::Range;
 
-use natsfleet_checksum::append_parts;
+use natsfleet_checksum::{append_parts, crc32c_append};
 
 use crate::encoding::binary::Reader;
 
@@ -51,7 +51,7 @@ pub(super) fn encoded_length(subject: usize, headers: usize, payload: usize) -> 
 /// Returns a block's header and initial chain value.
 pub(super) fn block_header(block: u64) -> ([u8; BLOCK_HEADER_BYTES], u32) {
     let mut header = [0; BLOCK_HEADER_BYTES];
-    let chain = crc32c::crc32c_append(crc32c::crc32c(MAGIC), &block.to_le_bytes());
+    let chain = append_parts(0, &[MAGIC, &block.to_le_bytes()]);
     let parts = [&MAGIC[..], &block.to_le_bytes(), &chain.to_le_bytes()];
     for (target, byte) in header.iter_mut().zip(parts.into_iter().flatten()) {
         *target = *byte;
@@ -92,7 +92,7 @@ pub(super) fn push(out: &mut Vec<u8>, block: u64, chain: &mut u32, message: Mess
 
 #[inline]
 fn next_chain(previous: u32, checksum: u32) -> u32 {
-    append_parts(previous, &[&checksum.to_le_bytes()])
+    crc32c_append(previous, &checksum.to_le_bytes())
 }
 
 /// Returns a message as a record that belongs to no block, for [`read`].
@@ -143,7 +143,7 @@ pub(super) fn verify(bytes: &[u8], block: u64) -> Option<Message<'_>> {
         record.split_at_checked(record.len().checked_sub(TRAILER_BYTES)?).map(|(b, t)| (b, Reader(t)))?;
     let (checksum, chain) = (trailer.u32()?, trailer.u32()?);
     let is_valid = length(record) == record.len()
-        && append_parts(block as u32, &[body]) == checksum
+        && crc32c_append(block as u32, body) == checksum
         && next_chain(prev_chain, checksum) == chain;
     is_valid.then(|| read(record)).flatten()
 }

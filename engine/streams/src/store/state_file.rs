@@ -28,14 +28,16 @@ const INLINE: u32 = u32::MAX;
 
 /// Appends the checksum of `bytes`, and returns it.
 fn seal(bytes: &mut Vec<u8>) -> u32 {
-    let checksum = crc32c::crc32c(bytes);
+    let checksum = natsfleet_checksum::crc32c(bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
     checksum
 }
 
 /// Returns whether the content of a state file or a page file ends with its checksum.
 pub fn has_valid_checksum(bytes: &[u8]) -> bool {
-    bytes.split_last_chunk().is_some_and(|(body, checksum)| crc32c::crc32c(body) == u32::from_le_bytes(*checksum))
+    bytes
+        .split_last_chunk()
+        .is_some_and(|(body, checksum)| natsfleet_checksum::crc32c(body) == u32::from_le_bytes(*checksum))
 }
 
 /// A page file as a state file lists it.

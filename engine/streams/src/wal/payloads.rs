@@ -39,7 +39,7 @@ pub struct ExternalParts {
 impl ExternalParts {
     /// Takes at least one part of `body`.
     pub fn new(body: &[u8], refs: Vec<PayloadRef>) -> Self {
-        Self { checksum: crc32c::crc32c(body), refs }
+        Self { checksum: natsfleet_checksum::crc32c(body), refs }
     }
 }
 
@@ -56,7 +56,7 @@ impl Record<'_> {
 /// Returns the kind and the body to store for a record whose `parts` are in the file with this `number`.
 pub(super) fn externalize(record: &Record<'_>, number: u32, parts: &ExternalParts) -> (u32, Vec<u8>) {
     let ExternalParts { checksum, refs: parts } = parts;
-    debug_assert_eq!(*checksum, crc32c::crc32c(record.body));
+    debug_assert_eq!(*checksum, natsfleet_checksum::crc32c(record.body));
     let (body, mut stored) = (record.body, Vec::new());
     let header = [body.len() as u32, *checksum, number, parts.len() as u32];
     let fields = header.into_iter().chain(parts.iter().flat_map(|part| [part.at, part.file_offset, part.bytes]));
@@ -89,5 +89,5 @@ pub(super) fn resolve(files: &mut dyn WalFiles, segment: u64, stored: &[u8]) -> 
         body.extend_from_slice(span.get(part.file_offset.checked_sub(start)? as usize..)?.get(..part.bytes as usize)?);
     }
     body.extend_from_slice(rest.0);
-    (body.len() == length as usize && crc32c::crc32c(&body) == checksum).then_some(body)
+    (body.len() == length as usize && natsfleet_checksum::crc32c(&body) == checksum).then_some(body)
 }

@@ -9,7 +9,7 @@
 //! 20 u32 group    24 u32 serial   28 u32 kind   32 u64 index   40 u64 term
 //! ```
 
-use crc32c::crc32c_append;
+use natsfleet_checksum::crc32c_append;
 
 /// Exclusive upper bound of record kinds.
 pub const KIND_END: u32 = 256;

@@ -95,7 +95,7 @@ impl Reader {
         } else {
             plain.extend_from_slice(data);
         }
-        if mask_crc(crc32c::crc32c(plain.get(start..).unwrap_or(&[]))) != u32::from_le_bytes(*checksum) {
+        if mask_crc(natsfleet_checksum::crc32c(plain.get(start..).unwrap_or(&[]))) != u32::from_le_bytes(*checksum) {
             plain.truncate(start);
             return Err(S2Error::ChecksumMismatch);
         }

@@ -46,7 +46,7 @@ impl Writer {
     }
 
     fn push_chunk(&mut self, pieces: &[&[u8]], level: Level, wire: &mut Vec<u8>) {
-        let crc = pieces.iter().fold(0, |crc, piece| crc32c::crc32c_append(crc, piece));
+        let crc = pieces.iter().fold(0, |crc, piece| natsfleet_checksum::crc32c_append(crc, piece));
         let total: usize = pieces.iter().map(|piece| piece.len()).sum();
         if let (true, true, [plain]) = (level != Level::None, total >= COMPRESS_MIN, pieces) {
             let start = wire.len();
@@ -75,7 +75,7 @@ pub fn encode_snappy(plain: &[u8]) -> Vec<u8> {
         block.clear();
         encode_snappy_block(chunk, &mut compressor, &mut block);
         let (kind, data) = if block.len() < chunk.len() { (COMPRESSED, &block[..]) } else { (UNCOMPRESSED, chunk) };
-        push_header(&mut wire, kind, data.len() + CHECKSUM_BYTES, crc32c::crc32c(chunk));
+        push_header(&mut wire, kind, data.len() + CHECKSUM_BYTES, natsfleet_checksum::crc32c(chunk));
         wire.extend_from_slice(data);
     }
     wire

@@ -22,7 +22,7 @@ const MAGIC: &[u8; 8] = formats::CHUNK.bytes;
 
 /// Returns the checksum that the catalog has for an object with these bytes.
 pub fn object_checksum(bytes: &[u8]) -> u32 {
-    crc32c::crc32c(bytes)
+    natsfleet_checksum::crc32c(bytes)
 }
 
 /// Identifies an object. No two uploads have the same ID.
@@ -248,7 +248,7 @@ impl ObjectDraft {
             }
             object.extend_from_slice(&stored);
             let offset = u32::try_from(object.len()).map_err(|_| "the object is too large")?;
-            chunks.push(ChunkEnd { last_seq: chunk.last_seq, offset, checksum: crc32c::crc32c(&stored) });
+            chunks.push(ChunkEnd { last_seq: chunk.last_seq, offset, checksum: natsfleet_checksum::crc32c(&stored) });
         }
         if let Some(last) = chunks.last_mut() {
             last.last_seq = self.id.last_seq;
@@ -274,7 +274,9 @@ pub struct ChunkPlace {
 impl ChunkPlace {
     /// Verifies and decodes what the tier has returned. Returns `None` if that is damaged. This may run on any thread.
     pub fn decode(&self, mut stored: Vec<u8>, cipher: &impl ChunkCipher) -> Option<Chunk> {
-        if stored.len() as u64 != self.bytes.end - self.bytes.start || crc32c::crc32c(&stored) != self.checksum {
+        if stored.len() as u64 != self.bytes.end - self.bytes.start
+            || natsfleet_checksum::crc32c(&stored) != self.checksum
+        {
             return None;
         }
         if let Some(key) = &self.key {

@@ -78,7 +78,7 @@ impl Outlining {
         }
         let mut file = MAGIC.to_vec();
         pack(&plain, &mut Compressor::default(), &mut file);
-        let checksum = crc32c::crc32c_append(block as u32, &file);
+        let checksum = natsfleet_checksum::crc32c_append(block as u32, &file);
         file.extend_from_slice(&checksum.to_le_bytes());
         self.file_bytes = file.len() as u32;
         Ok(file)
@@ -115,7 +115,7 @@ impl Outline {
 
     fn decode(block: u64, file: &[u8]) -> Option<Self> {
         let (body, checksum) = file.split_last_chunk()?;
-        if crc32c::crc32c_append(block as u32, body) != u32::from_le_bytes(*checksum) {
+        if natsfleet_checksum::crc32c_append(block as u32, body) != u32::from_le_bytes(*checksum) {
             return None;
         }
         let bytes = unpack(body.strip_prefix(MAGIC)?)?;
