@@ -1,7 +1,9 @@
 //! S2 block encoder.
 
 use super::level::Level;
-use super::matches::{load_u32, match_length, Compressor, HashChains, SearchDepth, COPY2_OFFSET_LIMIT, MATCH_MIN};
+use super::matches::{
+    load_u32, load_u64, match_length, Compressor, HashChains, SearchDepth, COPY2_OFFSET_LIMIT, MATCH_MIN,
+};
 
 /// Exclusive limit of an 11-bit copy offset.
 const COPY1_OFFSET_LIMIT: usize = 1 << 11;
@@ -47,20 +49,17 @@ fn encode_fast(writer: &mut BlockWriter<'_>, compressor: &mut Compressor) {
     let mut table = compressor.fast_table(plain.len());
     let mut at = 1;
     while at < end {
-        let current = load_u32(plain, at);
-        let candidate = table.replace(current, at);
-        if writer.offset != 0
-            && writer.offset < at
-            && load_u32(plain, at + 1) == load_u32(plain, at + 1 - writer.offset)
-        {
+        let Some(word) = load_u64(plain, at) else { return };
+        let candidate = table.replace(word, at);
+        if writer.offset != 0 && writer.offset < at && (word >> 8) as u32 == load_u32(plain, at + 1 - writer.offset) {
             // Try the previous offset first, since it often repeats.
             at = writer.emit_match(at + 1, writer.offset);
             continue;
         }
-        if candidate < at && load_u32(plain, candidate) == current && is_worth_copying(plain, candidate, at) {
+        if candidate < at && load_u32(plain, candidate) == word as u32 && is_worth_copying(plain, candidate, at) {
             at = writer.emit_match(at, at - candidate);
-            if at < end {
-                table.replace(load_u32(plain, at - 2), at - 2);
+            if let Some(word) = load_u64(plain, at - 2) {
+                table.replace(word, at - 2);
             }
             continue;
         }

@@ -3,6 +3,10 @@
 /// Minimum match length.
 pub(super) const MATCH_MIN: usize = 4;
 const FAST_BITS: std::ops::RangeInclusive<u32> = 8..=14;
+/// The fast table finds matches of this length in a large block. Shorter ones occur there by chance, as in hexadecimal IDs.
+/// They save next to nothing, and slow down both the encoder and the decoder.
+const LARGE_MATCH_MIN: usize = 6;
+const LARGE_BLOCK_BYTES: usize = 128 << 10;
 const CHAIN_BITS: std::ops::RangeInclusive<u32> = 8..=16;
 const NO_POSITION: u32 = u32::MAX;
 /// Exclusive limit of a 16-bit copy offset.
@@ -16,10 +20,12 @@ pub struct Compressor {
     prev: Vec<u32>,
 }
 
-/// Maps the hash of a 4-byte word to its latest position. Collisions overwrite.
+/// Maps the hash of a word's first bytes to its latest position. Collisions overwrite.
 pub(super) struct FastTable<'a> {
     slots: &'a mut [u32],
     bits: u32,
+    /// The bits at the end of a word that the hash leaves out.
+    ignored_bits: usize,
 }
 
 impl Compressor {
@@ -31,14 +37,16 @@ impl Compressor {
         }
         let slots = self.fast.get_mut(..1 << bits).unwrap_or_default();
         slots.fill(0);
-        FastTable { slots, bits }
+        let hashed_bytes = if size >= LARGE_BLOCK_BYTES { LARGE_MATCH_MIN } else { MATCH_MIN };
+        FastTable { slots, bits, ignored_bits: 64 - 8 * hashed_bytes }
     }
 }
 
 impl FastTable<'_> {
     /// Stores the position of `word` and returns the slot's previous position, or 0 if there was none.
-    pub(super) fn replace(&mut self, word: u32, at: usize) -> usize {
-        match self.slots.get_mut(hash(word, self.bits)) {
+    pub(super) fn replace(&mut self, word: u64, at: usize) -> usize {
+        let hash = (word << self.ignored_bits).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (64 - self.bits);
+        match self.slots.get_mut(hash as usize) {
             Some(slot) => std::mem::replace(slot, at as u32) as usize,
             None => 0,
         }
@@ -135,6 +143,7 @@ fn try_match(plain: &[u8], from: usize, at: usize, cost: usize) -> Option<Match>
 }
 
 /// Returns the length of the common prefix at positions `from` and `at`.
+#[inline]
 pub(super) fn match_length(plain: &[u8], from: usize, at: usize) -> usize {
     let mut length = 0;
     while let (Some(current), Some(previous)) = (load_u64(plain, at + length), load_u64(plain, from + length)) {
@@ -149,7 +158,7 @@ pub(super) fn match_length(plain: &[u8], from: usize, at: usize) -> usize {
     length
 }
 
-fn load_u64(plain: &[u8], at: usize) -> Option<u64> {
+pub(super) fn load_u64(plain: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*plain.get(at..)?.first_chunk()?))
 }
 
