@@ -56,6 +56,7 @@ impl Rewrites {
     /// Takes the result of a stream's rewrite. Returns false if that has not ended.
     fn finish(&mut self, replicas: &mut Replicas, group: u32, now_ns: u64) -> bool {
         if let Some(stream) = replicas.get_mut(group).map(Replica::stream_mut) {
+            let tiered_bytes = stream.store().tiered_bytes();
             match stream.finish_rewrite(false) {
                 None if stream.store().is_rewriting() => return false,
                 // The next review repeats it.
@@ -65,6 +66,10 @@ impl Rewrites {
                     self.queued.insert(group);
                     self.unsettled.insert(group);
                 }
+            }
+            if stream.store().tiered_bytes() != tiered_bytes {
+                // The storage limits count only the messages on the disk.
+                replicas.process_effects(group);
             }
             report_damage(replicas, group);
         }

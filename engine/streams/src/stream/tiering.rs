@@ -22,6 +22,8 @@ pub(super) struct Tiering {
     mover: Option<Box<Mover>>,
     /// The node's owner at the last step.
     owner: u64,
+    /// The store's uploaded sequence at the last step.
+    uploaded_seq: u64,
     has_news: bool,
 }
 
@@ -75,6 +77,7 @@ impl<B: BlockStorage> Stream<B> {
             step.wake_at(due_ns);
         }
         self.step_recall(now_ns, &mut step);
+        self.step_freeing(&mut step);
         self.step_mover(ctx, now_ns, &mut step, out);
         let review = self.store_mut().review_tier(ctx.cache_bytes_max, now_ns);
         step.transfers.extend(review.dropped.into_iter().map(Transfer::Forget));
@@ -96,6 +99,15 @@ impl<B: BlockStorage> Stream<B> {
             RecallNeed::Step => step.wake_at(now_ns),
             RecallNeed::Time | RecallNeed::Rewrite | RecallNeed::Checkpoints => step.wake_at(now_ns + POLL_NS),
         }
+    }
+
+    /// Has the blocks of a new object freed without waiting for the node's next search for rewrites.
+    fn step_freeing(&mut self, step: &mut TierStep) {
+        let uploaded_seq = self.store().uploaded_seq();
+        if uploaded_seq > self.tiering.uploaded_seq {
+            step.wants_rewrite = true;
+        }
+        self.tiering.uploaded_seq = uploaded_seq;
     }
 
     fn step_mover(&mut self, ctx: &TierContext, now_ns: i64, step: &mut TierStep, out: &mut Effects) {
