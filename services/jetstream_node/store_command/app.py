@@ -161,6 +161,8 @@ def _read(store: StoreReader, *, is_local_only: bool) -> Iterator[bytes]:
         for chunk in store.read_chunks(is_local_only=is_local_only):
             bar.update((chunk.next_seq or last) - first)
             yield chunk.data
+    if left := store.left_in_tier:
+        print(f"  left out the sequences {left[0]} to {left[-1]}, which are in its tier")
 
 
 def _file_name(name: str) -> str:

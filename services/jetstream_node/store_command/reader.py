@@ -63,6 +63,8 @@ class StoreReader:
         self._tiers = StoredTiers(directory)
         self._objects = TieredObjects(self._tiers, [], self._add_finding)
         self._damaged_parts = set[tuple[str, int]]()
+        self.left_in_tier = range(0)
+        """The sequences that the last `read_chunks` has passed over because it was to read only local messages."""
         keys = self._read_keys(settings)
         self._node, problems = inspect_node_file(directory, keys)
         self._findings += problems
@@ -149,19 +151,28 @@ class StoreReader:
 
         Damaged messages are left out and recorded as findings. An error of the operating system is raised.
         """
+        self.left_in_tier = range(0)
         seq = 1
         while seq:
             chunk = self._store.archive(seq, CHUNK_BYTES)
             yield chunk
             seq = chunk.next_seq
-            if seq and (wanted := self._store.wanted_range()) is not None:
-                seq = self._supply(wanted, seq, is_local_only=is_local_only)
+            wanted = self._store.wanted_range() if seq else None
+            if wanted is not None and is_local_only:
+                first_seq = self.left_in_tier.start or seq
+                seq = self._find_seq_after(wanted, seq)
+                self.left_in_tier = range(first_seq, seq)
+            elif wanted is not None:
+                seq = self._supply(wanted, seq)
 
-    def _supply(self, wanted: ObjectRequest, seq: int, *, is_local_only: bool) -> int:
+    def _find_seq_after(self, wanted: ObjectRequest, seq: int) -> int:
+        return max(self._objects.find_last_seq(wanted.name), seq) + 1
+
+    def _supply(self, wanted: ObjectRequest, seq: int) -> int:
         """Hand over the part of an object that has the message `seq`. Return the sequence to go on with."""
-        data = None if is_local_only else self._objects.read(wanted.name)
+        data = self._objects.read(wanted.name)
         if data is None:
-            return max(self._objects.find_last_seq(wanted.name), seq) + 1
+            return self._find_seq_after(wanted, seq)
         if (wanted.name, wanted.offset) in self._damaged_parts:
             return seq + 1
         try:
