@@ -12,13 +12,14 @@ from typing import Any
 
 import trio
 
+from tests.differential import tiering
 from tests.differential.events.cases import AFFECTED, LEAF, SUCCESSOR, SURVIVOR, Case, Event
 from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.fault_proxy import FaultProxy
 from tests.kit.jetstream import JetStreamClient, jetstream_client
 from tests.kit.ports import free_ports
-from tests.kit.servers import Server
+from tests.kit.servers import Server, ServerKind
 
 STREAM = "S"
 HUB_DOMAIN = "hub"
@@ -92,6 +93,8 @@ class Site:
 
     async def start(self) -> None:
         """Start the servers and create the stream."""
+        if tiering.is_on() and self._fleet.kind is ServerKind.NATSFLEET:
+            self._fleet.extend_config = lambda config: tiering.add_tier_to_node(config, self._fleet.folder)
         nodes = self._topology.nodes
         route_ports = dict(zip(nodes, free_ports(len(nodes)), strict=True))
         hub_port, unused_port = free_ports(2)
@@ -121,6 +124,8 @@ class Site:
             await trio.to_thread.run_sync(self._fleet.start, LEAF, config)
             await self._wait_listening()
         stream = {"subjects": [f"{STREAM}.>"], "allow_atomic": True, "allow_batched": True}
+        if tiering.is_on():
+            stream = tiering.add_tier_to_stream(stream)
         await self.call(f"STREAM.CREATE.{STREAM}", name=STREAM, num_replicas=len(nodes), **stream)
 
     async def _link(self, target: int) -> int:

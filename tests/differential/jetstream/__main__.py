@@ -11,6 +11,7 @@ import zlib
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
+from tests.differential import tiering
 from tests.differential.jetstream.generation import AREA_WEIGHTS, generate
 from tests.differential.jetstream.lockstep import CAREFUL, Pair, running_pair
 from tests.differential.jetstream.operations import decode
@@ -80,7 +81,14 @@ def _explore(pair: Pair, options: argparse.Namespace) -> bool:
 def _run_job(options: argparse.Namespace) -> bool:
     candidate = ServerKind.NATS_SERVER if options.self_check else ServerKind.NATSFLEET
     with running_pair(candidate, nodes=options.nodes, ignored=options.ignore) as pair:
-        return _replay(pair, options.replay) if options.replay else _explore(pair, options)
+        if options.replay:
+            return _replay(pair, options.replay)
+        agrees = _explore(pair, options)
+        if options.self_check or not tiering.is_on():
+            return agrees
+        reads = pair.count_tier_reads()
+        print(f"{reads} chunks were read from the tier")
+        return agrees and reads > 0
 
 
 def main() -> int:

@@ -48,8 +48,13 @@ REPORTING = (
     ),
     Accepted(
         "unknown_consumer",
-        "natsfleet answers a request to an unknown consumer with 503, where nats-server is silent.",
-        r'^(pull|CONSUMER\.RESET) reply/0: "<absent>" != "503"',
+        "natsfleet answers a pull for an unknown consumer with 503, where nats-server is silent.",
+        r'^pull reply/0: "<absent>" != "503"',
+    ),
+    Accepted(
+        "republished_rollup",
+        "natsfleet renames a rollup of the whole stream in a republished message, so that it empties no other stream.",
+        r'republished/[#\d]+/(Nats-Rollup: "all" != "<absent>"|Natsfleet-Original-Rollup: "<absent>" != "all")',
     ),
     Accepted(
         "removed_message_deliveries",

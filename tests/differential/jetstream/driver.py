@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from tests.differential import tiering
 from tests.differential.jetstream.connection import Connection
 from tests.differential.jetstream.fields import SECOND
 from tests.differential.jetstream.normalization import SUFFIX, normalize
@@ -162,6 +163,25 @@ class Driver:
             self._poll(f"$JS.API.CONSUMER.LIST.{stream}", is_acked)
         self.observe_settled()
 
+    def wait_until_tiered(self) -> None:
+        """Wait until only the streams without a tier use the disk, so that the next step reads from the tier."""
+        if not self.target.has_tier:
+            return
+
+        def is_freed(account: Json) -> bool:
+            return "storage" in account and account["storage"] <= self._count_untiered_bytes()
+
+        self._poll("$JS.API.INFO", is_freed)
+
+    def _count_untiered_bytes(self) -> int:
+        """Return what the file streams without a tier add to the account's storage."""
+        total = 0
+        for info in self.state.values():
+            config = info.get("config", {})
+            if config.get("storage") == "file" and not tiering.is_tiered_stream(config):
+                total += info["state"]["bytes"] * config["num_replicas"]
+        return total
+
     def delete_streams(self, *, sparing: Driver | None = None) -> None:
         """Leave the target empty for the next sequence, or with only the streams that exist for another driver."""
         spared = {name for name in self._streams if sparing and "config" in sparing.state.get(_info_call(name), {})}
@@ -195,6 +215,8 @@ class Driver:
     def _configure_stream(self, verb: str, stream: str, config: Json) -> None:
         self._streams.add(stream)
         body = _without_nulls({"name": stream, "num_replicas": self.target.nodes} | config)
+        if self.target.is_tiered:
+            body = tiering.add_tier_to_stream(body)
         self._configure(f"STREAM.{verb}.{stream}", body, _info_call(stream), config)
 
     def _configure_consumer(self, stream: str, consumer: str, config: Json, request: Json) -> None:

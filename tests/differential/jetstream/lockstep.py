@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing, contextmanager
 import msgspec
 from msgspec.structs import replace
 
+from tests.differential import tiering
 from tests.differential.jetstream.accepted import DIVERGING, REPORTING
 from tests.differential.jetstream.differences import Difference, compare
 from tests.differential.jetstream.driver import Driver
@@ -66,6 +67,7 @@ class Pair:
                         break
                 for driver in drivers:
                     driver.end()
+                    driver.wait_until_tiered()
             for driver in drivers:
                 driver.delete_streams()
         except (ConnectionError, TimeoutError) as error:
@@ -77,6 +79,10 @@ class Pair:
             for driver in drivers:
                 driver.connection.close()
         return found
+
+    def count_tier_reads(self) -> int:
+        """Return how many chunks the candidate has read from its tier."""
+        return self._targets[1].count_tier_reads()
 
     def take_step(
         self, drivers: Sequence[Driver], step: int, history: History, patience: Patience
@@ -162,9 +168,10 @@ def running_pair(
     candidate: ServerKind, *, nodes: int, ignored: Sequence[str] = (), jetstream: str = ""
 ) -> Iterator[Pair]:
     """Run both sides for the duration of the block. `jetstream` is added to the candidate's `jetstream` block."""
+    is_tiered = tiering.is_on()
     with ExitStack() as stack:
-        reference = stack.enter_context(closing(Target(ServerKind.NATS_SERVER, nodes)))
-        other = stack.enter_context(closing(Target(candidate, nodes, jetstream=jetstream)))
+        reference = stack.enter_context(closing(Target(ServerKind.NATS_SERVER, nodes, is_tiered=is_tiered)))
+        other = stack.enter_context(closing(Target(candidate, nodes, jetstream=jetstream, is_tiered=is_tiered)))
         reference.server()
         other.server()
         yield Pair(reference, other, ignored)

@@ -10,6 +10,7 @@ from pathlib import Path
 import trio
 
 from tests.cluster.jetstream.test_placement import ACCOUNTS
+from tests.differential import tiering
 from tests.differential.placement.generation import Event, draw_events, draw_steps
 from tests.differential.placement.requests import Requester, requester
 from tests.differential.placement.stream_run import Outcome, StreamRun
@@ -38,13 +39,17 @@ async def run_batch(
 ) -> dict[int, Result]:
     """Return the result of each seed. The first seed also draws the events."""
     tags = {f"n{number}": f'"n{number}"' for number in range(1, nodes + 1)}
+    has_tier = tiering.is_on() and kind is ServerKind.NATSFLEET
+    config = tiering.add_tier_to_node(ACCOUNTS, directory) if has_tier else ACCOUNTS
     async with (
-        jetstream_cluster(directory, count=nodes, kind=kind, more=ACCOUNTS, tags=tags) as cluster,
+        jetstream_cluster(directory, count=nodes, kind=kind, more=config, tags=tags, monitoring=has_tier) as cluster,
         requester(cluster.servers["n1"], "a") as js,
         requester(cluster.servers["n1"], "sys") as system,
     ):
         batch = _Batch(cluster, js, system, seeds)
         await batch.run(draw_events(seeds[0], nodes), calm_after_s)
+        if has_tier:
+            assert await tiering.count_reads(cluster.servers.values()) > 0, "no message was read from the tier"
         return batch.results
 
 

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import trio
 
 from tests.cluster.jetstream.test_placement import get_peer_names
+from tests.differential import tiering
 from tests.differential.placement.generation import ROUNDS, Step
 from tests.differential.placement.requests import NO_RESPONSE, Requester, error_code
 from tests.kit.eventually import eventually
@@ -63,6 +64,10 @@ class StreamRun:
             "max_msgs_per_subject": 1 + number % 4,
         }
 
+    def _build_request(self, number: int) -> dict[str, Any]:
+        config = self._config(number)
+        return tiering.add_tier_to_stream(config) if tiering.is_on() else config
+
     async def _info(self, **options: Any) -> dict[str, Any]:
         info = await self._js.api(f"STREAM.INFO.{self.name}", within_s=2, **options)
         return {} if error_code(info) else info
@@ -70,7 +75,7 @@ class StreamRun:
     async def create(self, step: Step) -> None:
         self._layout = {"num_replicas": step.replicas}
         consumer = {"stream_name": self.name, "config": {"durable_name": "C", "ack_policy": "explicit"}}
-        await self._insist(f"STREAM.CREATE.{self.name}", **self._config(0), **self._layout)
+        await self._insist(f"STREAM.CREATE.{self.name}", **self._build_request(0), **self._layout)
         await self._insist(f"CONSUMER.CREATE.{self.name}.C", **consumer)
 
     async def _insist(self, call: str, **params: Any) -> dict[str, Any]:
@@ -138,7 +143,7 @@ class StreamRun:
         return all(roles[tag.removeprefix("!")] == "outsider" for tag in tags)
 
     async def _update(self, number: int, layout: dict[str, Any]) -> dict[str, Any]:
-        response = await self._js.api(f"STREAM.UPDATE.{self.name}", **self._config(number), **layout)
+        response = await self._js.api(f"STREAM.UPDATE.{self.name}", **self._build_request(number), **layout)
         description = response.get("error", {}).get("description", "")
         if not error_code(response) or "is recorded" in description:
             self.possible_numbers, self._layout = {number}, layout
