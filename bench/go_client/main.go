@@ -1,16 +1,14 @@
-// This program runs one round of a JetStream load through nats.go, for bench/compare.
+// This program runs one round of a JetStream load through nats.go, for bench/compare and bench.tiers.
 //
 // It prints "ready" once the load is prepared, and "done" once the measured part has had its effect. After each of
 // these it waits for a line on its standard input, so that the caller can read the servers' CPU time.
 package main
 
 import (
-	"bufio"
 	"context"
 	"flag"
 	"fmt"
 	"log"
-	"os"
 	"time"
 )
 
@@ -47,6 +45,11 @@ type options struct {
 	size           int
 	replicas       int
 	hasDeadLetters bool
+	timeout        time.Duration
+	stream         string
+	first          int
+	rate           int
+	pauses         int
 }
 
 func main() {
@@ -59,6 +62,11 @@ func main() {
 	flag.IntVar(&chosen.size, "size", 128, "the payload size in bytes")
 	flag.IntVar(&chosen.replicas, "replicas", 1, "the replicas of each stream")
 	flag.BoolVar(&chosen.hasDeadLetters, "has-dead-letters", false, "the server moves dead letters itself")
+	flag.DurationVar(&chosen.timeout, "timeout", roundTimeout, "the time limit of the round")
+	flag.StringVar(&chosen.stream, "stream", "", "the stream of append and replay")
+	flag.IntVar(&chosen.first, "first", 1, "their first sequence")
+	flag.IntVar(&chosen.rate, "rate", 0, "the messages a second of append, or 0 for no limit")
+	flag.IntVar(&chosen.pauses, "pauses", 0, "how often replay waits for the caller")
 	flag.Parse()
 	if err := run(chosen); err != nil {
 		log.Fatalf("%s: %v", chosen.load, err)
@@ -68,9 +76,12 @@ func main() {
 func run(chosen options) error {
 	prepare, isKnown := loads[chosen.load]
 	if !isKnown {
+		prepare, isKnown = numberedLoads[chosen.load]
+	}
+	if !isKnown {
 		return fmt.Errorf("there is no such load")
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), roundTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), chosen.timeout)
 	defer cancel()
 	current, err := connect(ctx, chosen)
 	if err != nil {
@@ -81,21 +92,14 @@ func run(chosen options) error {
 	if err != nil {
 		return err
 	}
-	input := bufio.NewReader(os.Stdin)
-	if err := report(input, "ready"); err != nil {
+	if err := current.report("ready"); err != nil {
 		return err
 	}
 	if err := measure(); err != nil {
 		return err
 	}
-	if err := report(input, "done"); err != nil {
+	if err := current.report("done"); err != nil {
 		return err
 	}
 	return current.deleteStreams()
-}
-
-func report(input *bufio.Reader, state string) error {
-	fmt.Println(state)
-	_, err := input.ReadString('\n')
-	return err
 }

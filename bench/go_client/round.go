@@ -3,9 +3,11 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"fmt"
 	"math/rand"
+	"os"
 	"strconv"
 	"time"
 
@@ -29,10 +31,11 @@ type round struct {
 	js         jetstream.JetStream
 	text       []byte
 	streams    []string
+	input      *bufio.Reader
 }
 
 func connect(ctx context.Context, chosen options) (*round, error) {
-	r := &round{options: chosen, text: generateText(textBytes + chosen.size)}
+	r := &round{options: chosen, text: generateText(textBytes + chosen.size), input: bufio.NewReader(os.Stdin)}
 	r.ctx, r.fail = context.WithCancelCause(ctx)
 	settings := []nats.Option{
 		nats.NoReconnect(),
@@ -64,6 +67,13 @@ func generateText(size int) []byte {
 		text = fmt.Appendf(text, `{"order":"%016x","status":"paid","cents":%d}`, random.Uint64(), random.Intn(100000))
 	}
 	return text
+}
+
+// report tells the caller how far the round is, and waits for its answer.
+func (r *round) report(state string) error {
+	fmt.Println(state)
+	_, err := r.input.ReadString('\n')
+	return err
 }
 
 func (r *round) inFlight() int {

@@ -29,14 +29,14 @@ class GoLoad:
         pipe = subprocess.PIPE
         # The program has a time limit of its own, and ends when its input is closed.
         with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True) as client:
-            _expect(client, "ready\n")
+            expect_line(client, "ready\n")
             deployment.settle()
             meter = ToolMeter(deployment.processes(), lambda: process_table.cpu_seconds([client.pid]))
-            _resume(client)
-            _expect(client, "done\n")
+            resume(client)
+            expect_line(client, "done\n")
             run = meter.finish()
-            _resume(client)
-            _expect(client, "")
+            resume(client)
+            expect_line(client, "")
         return run.metrics(messages, per_second=messages / run.seconds)
 
     def _build_command(self, setting: Setting, *, messages: int, server: int) -> list[str]:
@@ -50,7 +50,7 @@ class GoLoad:
         return command
 
 
-def _expect(client: subprocess.Popen[str], expected: str) -> None:
+def expect_line(client: subprocess.Popen[str], expected: str) -> None:
     """Read a line, which is empty at the end of the output. Anything else than `expected` is an error message."""
     assert client.stdout is not None
     line = client.stdout.readline()
@@ -58,5 +58,6 @@ def _expect(client: subprocess.Popen[str], expected: str) -> None:
         raise RoundFailedError(f"the Go client has failed: {line.strip() or 'it gave no reason'}")
 
 
-def _resume(client: subprocess.Popen[str]) -> None:
+def resume(client: subprocess.Popen[str]) -> None:
+    """Let the program go on after a line that it has printed."""
     print(file=client.stdin, flush=True)

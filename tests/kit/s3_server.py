@@ -24,9 +24,28 @@ ACCESS_KEY, SECRET_KEY = "test-access-key", "never-printed-secret"
 class S3Server:
     """`environment` gives a command the key and the endpoint. With a key, the S3 library looks for no other."""
 
-    def __init__(self, port: int, *, tls_port: int, ca_file: str) -> None:
-        self.tls_endpoint, self.ca_file = f"https://127.0.0.1:{tls_port}", ca_file
-        endpoint = f"http://127.0.0.1:{port}"
+    def __init__(self, folder: Path) -> None:
+        names = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
+        names.append("s3.port.https")
+        ports = dict(zip(names, free_ports(len(names)), strict=True))
+        key = {"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}
+        identity = {"name": "test", "credentials": [key], "actions": ["Admin", "Read", "Write", "List"]}
+        (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        command = [find_tool("weed"), "server", "-ip=127.0.0.1", "-dir=.", "-master.telemetry=false", "-s3"]
+        command += ["-s3.config=s3.json", "-s3.port.iceberg=0", "-master.volumeSizeLimitMB=1024", "-volume.max=100"]
+        command += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
+        command += [f"-{name}={port}" for name, port in ports.items()]
+        authority = CertificateAuthority(folder)
+        certificate = authority.issue("s3", subject=[("CN", "s3")], ip=["127.0.0.1"])
+        command += [f"-s3.cert.file={certificate.cert_file}", f"-s3.key.file={certificate.key_file}"]
+        self._command = command
+        self._filer_port = ports["filer.port"]
+        self._process: subprocess.Popen[bytes] | None = None
+        self.folder = folder
+        self.port = ports["s3.port"]
+        self.tls_endpoint = f"https://127.0.0.1:{ports['s3.port.https']}"
+        self.ca_file = str(authority.ca_file)
+        endpoint = f"http://127.0.0.1:{self.port}"
         self.environment = {
             "AWS_ACCESS_KEY_ID": ACCESS_KEY,
             "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
@@ -39,37 +58,38 @@ class S3Server:
             retry_config={"max_retries": 0},
         )
 
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
+    def start(self) -> None:
+        """Start the server, or start it again with its ports and objects, and wait until it takes objects."""
+        with (self.folder / "log").open("ab") as log:
+            self._process = subprocess.Popen(
+                self._command, cwd=self.folder, env={"HOME": str(self.folder)}, stdout=log, stderr=log
+            )
+        eventually_blocking(self._takes_objects, within_s=90, what="the S3 server")
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait()
+
+    def _takes_objects(self) -> bool:
+        assert self._process is not None and self._process.poll() is None, (self.folder / "log").read_text()[-3000:]
+        with suppress(httpx.HTTPError, BaseError, FileNotFoundError):
+            httpx.post(f"http://127.0.0.1:{self._filer_port}/buckets/{BUCKET}/", trust_env=False)
+            return bool(self.bucket.put("ready", bytes(1 << 16)))
+        return False
+
 
 @contextmanager
 def s3_server(folder: Path) -> Iterator[S3Server]:
     """Run the server until the block exits."""
-    names = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
-    names.append("s3.port.https")
-    ports = dict(zip(names, free_ports(len(names)), strict=True))
-    key = {"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}
-    identity = {"name": "test", "credentials": [key], "actions": ["Admin", "Read", "Write", "List"]}
-    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
-    command = [find_tool("weed"), "server", "-ip=127.0.0.1", "-dir=.", "-master.telemetry=false", "-s3"]
-    command += ["-s3.config=s3.json", "-s3.port.iceberg=0", "-master.volumeSizeLimitMB=1024", "-volume.max=100"]
-    command += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
-    command += [f"-{name}={port}" for name, port in ports.items()]
-    authority = CertificateAuthority(folder)
-    certificate = authority.issue("s3", subject=[("CN", "s3")], ip=["127.0.0.1"])
-    command += [f"-s3.cert.file={certificate.cert_file}", f"-s3.key.file={certificate.key_file}"]
-    server = S3Server(ports["s3.port"], tls_port=ports["s3.port.https"], ca_file=str(authority.ca_file))
-
-    def takes_objects() -> bool:
-        assert process.poll() is None, (folder / "log").read_text()[-3000:]
-        with suppress(httpx.HTTPError, BaseError, FileNotFoundError):
-            httpx.post(f"http://127.0.0.1:{ports['filer.port']}/buckets/{BUCKET}/", trust_env=False)
-            return bool(server.bucket.put("ready", bytes(1 << 16)))
-        return False
-
-    with (folder / "log").open("wb") as log:
-        process = subprocess.Popen(command, cwd=folder, env={"HOME": str(folder)}, stdout=log, stderr=log)
+    server = S3Server(folder)
     try:
-        eventually_blocking(takes_objects, within_s=90, what="the S3 server")
+        server.start()
         yield server
     finally:
-        process.kill()
-        process.wait()
+        server.kill()
