@@ -1,6 +1,6 @@
-//! A hash map whose growth, traversal and removal take many short steps.
+//! A hash map whose growth and traversal take many short steps.
 //!
-//! One table with a million keys needs about 100 ms to grow or to be dropped. A large map is therefore split by hash
+//! One table with a million keys needs about 100 ms to grow. A large map is therefore split by hash
 //! into parts that do so independently. A key never leaves its part, so a part's number serves as a cursor that stays
 //! valid while the map changes.
 
@@ -82,13 +82,6 @@ impl<K, V> SplitMap<K, V> {
     /// that is in the map all the time. It sees a key twice if the map is split meanwhile.
     pub fn part(&self, number: usize) -> Option<impl ExactSizeIterator<Item = (&K, &V)>> {
         Some(self.tables().get(number)?.iter().map(|(key, value)| (key, value)))
-    }
-
-    /// Removes and returns the entries of some part. The result is empty only if the map is.
-    pub fn take_part(&mut self) -> impl ExactSizeIterator<Item = (K, V)> {
-        let table = self.parts.iter_mut().find(|part| !part.is_empty()).unwrap_or(&mut self.whole);
-        self.len -= table.len();
-        std::mem::take(table).into_iter()
     }
 }
 
@@ -195,16 +188,6 @@ mod tests {
             }
             assert!((0..lasting).all(|each| seen.contains(&each)), "{lasting}");
         }
-    }
-
-    #[test]
-    fn large_map_is_taken_in_small_parts() {
-        let (mut map, mut sizes) = (filled(50_000), Vec::new());
-        while !map.is_empty() {
-            sizes.push(map.take_part().len());
-        }
-        assert_eq!(sizes.iter().sum::<usize>(), 50_000);
-        assert!(sizes.iter().all(|&size| size < 200));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::cluster::LeafnodeCursor;
 use crate::connections::{Admission, Conn, NoAuthRule};
 use crate::engine::interest_jobs::Job;
 use crate::engine::Engine;
@@ -64,11 +65,11 @@ impl Engine {
     }
 
     fn attach_leafnode(&mut self, slot: u32) {
-        if let Some(conn) = self.conns.get(slot) {
-            self.interest_checks.attach(slot, conn);
-        }
+        let Some(conn) = self.conns.get(slot) else { return };
+        self.interest_checks.attach(slot, conn);
+        let cursor = LeafnodeCursor::new(conn);
         self.leafnodes.attach(&mut self.conns, &self.accounts, &mut self.rng, slot);
-        self.start_interest_job(Job::AdvertiseToLeafnode { slot, part: 0 });
+        self.start_interest_job(Job::AdvertiseToLeafnode { slot, cursor });
         self.subscribe_to_site_replies(slot);
     }
 

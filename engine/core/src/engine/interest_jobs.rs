@@ -14,7 +14,7 @@
 
 use std::collections::VecDeque;
 
-use crate::cluster::{GatewayCursor, LeafnodeInterest, RouteCursor};
+use crate::cluster::{GatewayCursor, LeafnodeCursor, LeafnodeInterest, RouteCursor};
 use crate::collections::budget::Budget;
 use crate::engine::Engine;
 use crate::protocol::ConnKind;
@@ -30,7 +30,7 @@ const RELEASED_TOGETHER: usize = 256;
 pub(super) enum Job {
     AdvertiseToRoute { slot: u32, cursor: RouteCursor },
     AdvertiseToGateway { slot: u32, cursor: GatewayCursor },
-    AdvertiseToLeafnode { slot: u32, part: usize },
+    AdvertiseToLeafnode { slot: u32, cursor: LeafnodeCursor },
     Release { slot: u32 },
     RecountImports,
     Discard(Box<LeafnodeInterest>),
@@ -144,8 +144,8 @@ impl Engine {
                 self.routes.advertise(conns, accounts, leafnodes, *slot, cursor, budget)
             }
             Job::AdvertiseToGateway { slot, cursor } => self.gateways.advertise(conns, accounts, *slot, cursor, budget),
-            Job::AdvertiseToLeafnode { slot, part } => {
-                leafnodes.advertise(conns, accounts, &self.subs, (*slot, part), budget)
+            Job::AdvertiseToLeafnode { slot, cursor } => {
+                leafnodes.advertise(conns, accounts, &self.subs, (*slot, cursor), budget)
             }
             Job::Discard(table) => table.discard_part(budget),
             Job::Release { slot } => self.release_part(*slot, budget),

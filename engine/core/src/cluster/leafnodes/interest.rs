@@ -6,19 +6,18 @@
 //! Another natsfleet is told which subjects streams store, as far as the connection's permissions let it send to them.
 //! An enrolled site gets only the loop detection subject and what overlaps its publish allow list.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::accounts::{Account, Accounts};
 use crate::cluster::interest::{
     interest_key, propagates_to_exporters, push_interest, send_lines, split_interest, InterestOwner, InterestRef,
     SubRef,
 };
+use crate::cluster::leafnodes::cursor::LeafnodeCursor;
 use crate::cluster::leafnodes::receivers::{is_shown_to_site, Receivers};
 use crate::cluster::leafnodes::sources::{Receiver, Source, Sources};
 use crate::cluster::leafnodes::{AccountLeafnodes, Leafnodes, LOOP_PREFIX};
 use crate::collections::budget::Budget;
-use crate::collections::hash::seeded_state;
-use crate::collections::split_map::SplitMap;
 use crate::connections::{Conn, Connections, Subscriptions};
 use crate::protocol::claim::{Announcement, LinkedStream, HUB_STREAM_QUEUE, NO_SUBJECTS};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
@@ -30,10 +29,10 @@ const FEW_CONNECTIONS: usize = 16;
 const SITE_FANOUT: usize = 8;
 
 /// The interest of an account that has leafnode connections.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct LeafnodeInterest {
-    /// By `interest_key`.
-    sources: SplitMap<Box<[u8]>, Sources>,
+    /// By `interest_key`. The order lets a new site find its few subjects among those of all others.
+    sources: BTreeMap<Box<[u8]>, Sources>,
     /// The subscriptions with this or a higher ID are not counted yet. No connection gets anything until all are.
     counted_below: u32,
     /// The keys that count without a subscription.
@@ -42,15 +41,6 @@ pub(crate) struct LeafnodeInterest {
 }
 
 impl LeafnodeInterest {
-    pub(super) fn new(seed: u64) -> Self {
-        Self {
-            sources: SplitMap::with_hasher(seeded_state(seed)),
-            counted_below: 0,
-            implicit: BTreeSet::new(),
-            receivers: Receivers::default(),
-        }
-    }
-
     fn is_complete(&self) -> bool {
         self.counted_below == u32::MAX
     }
@@ -65,10 +55,7 @@ impl LeafnodeInterest {
         };
         let fanout = (ordinary.len() + sites.len() * SITE_FANOUT).saturating_sub(1);
         sites.retain(|&slot| conns.get(slot).is_some_and(|conn| is_shown_to_site(conn, subject)));
-        if !self.sources.contains_key(key) {
-            self.sources.insert(key.into(), Sources::NONE);
-        }
-        let Some(sources) = self.sources.get_mut(key) else { return fanout };
+        let sources = self.sources.entry(key.into()).or_insert(Sources::NONE);
         let delta = sources.adjust(source, delta);
         let (totals, has_weight, mut line) = (sources.totals(), has_weight(queue), Vec::new());
         for &slot in ordinary.iter().chain(&sites).filter(|_| delta != 0) {
@@ -124,8 +111,8 @@ impl LeafnodeInterest {
 
     /// Frees some of a table that is no longer used. Returns whether it is empty.
     pub(crate) fn discard_part(&mut self, budget: &mut Budget) -> bool {
-        while !self.sources.is_empty() && !budget.is_exhausted() {
-            budget.spend(self.sources.take_part().len());
+        while !budget.is_exhausted() && self.sources.pop_first().is_some() {
+            budget.spend(1);
         }
         self.sources.is_empty()
     }
@@ -157,13 +144,13 @@ impl Leafnodes {
         std::mem::take(&mut self.fanout)
     }
 
-    /// Continues to send a new connection all interest, from this `part` of the table on. Returns whether it has finished.
+    /// Continues to send a new connection all interest that concerns it. Returns whether it has finished.
     pub(crate) fn advertise(
         &mut self,
         conns: &mut Connections,
         accounts: &Accounts,
         subs: &Subscriptions,
-        (slot, part): (u32, &mut usize),
+        (slot, cursor): (u32, &mut LeafnodeCursor),
         budget: &mut Budget,
     ) -> bool {
         let Some(account_id) = conns.get(slot).map(|conn| conn.admission.account) else { return true };
@@ -174,21 +161,17 @@ impl Leafnodes {
         }
         let Some(conn) = conns.get(slot).filter(|_| table.is_complete()) else { return false };
         let (receiver, mut lines) = (Receiver::new(slot, conn), Vec::new());
-        while let Some(entries) = table.sources.part(*part).filter(|_| !budget.is_exhausted()) {
-            budget.spend(entries.len() + 1);
-            for (key, sources) in entries {
-                if conn.is_enrolled_site() && key != loop_subject && !is_shown_to_site(conn, split_interest(key).0) {
-                    continue;
-                }
-                let weight = sources.totals().weight_for(receiver);
-                if weight > 0 && is_told(conn, hub_permissions(conn), key) {
-                    push_line(&mut lines, key, weight);
-                }
+        let is_finished = cursor.advance(&table.sources, budget, |key, sources| {
+            if conn.is_enrolled_site() && *key != **loop_subject && !is_shown_to_site(conn, split_interest(key).0) {
+                return;
             }
-            *part += 1;
-        }
+            let weight = sources.totals().weight_for(receiver);
+            if weight > 0 && is_told(conn, hub_permissions(conn), key) {
+                push_line(&mut lines, key, weight);
+            }
+        });
         send_lines(conns, slot, &lines);
-        table.sources.part(*part).is_none()
+        is_finished
     }
 
     /// Sends a hub the difference that its new permissions make.

@@ -1,11 +1,13 @@
 //! Leafnode connections, their origin clusters and loop detection subjects.
 
+mod cursor;
 mod interest;
 mod receivers;
 mod sources;
 
 use std::collections::HashMap;
 
+pub(crate) use self::cursor::LeafnodeCursor;
 pub(crate) use self::interest::LeafnodeInterest;
 use crate::accounts::Accounts;
 use crate::collections::hash::Rng;
@@ -94,7 +96,6 @@ impl Leafnodes {
         let lone_hub = conn.admission.remote.as_ref().filter(|_| cluster == 0 && conn.kind == ConnKind::LeafHub);
         // No cluster name has a space.
         let site = lone_hub.map_or(cluster, |hub| self.intern_cluster(format!(" {}", hub.name).as_bytes()));
-        let seed = rng.next_u64();
         let mut digits = Vec::new();
         (0..LOOP_DIGITS).for_each(|_| push_base62(&mut digits, rng.below(62).into(), 1));
         let Some(account) = self.by_account.get_mut(account_id as usize) else { return };
@@ -102,7 +103,7 @@ impl Leafnodes {
         if account.loop_subject.is_empty() {
             account.loop_subject = [LOOP_PREFIX, &digits].concat().into();
         }
-        let table = account.interest.get_or_insert_with(|| Box::new(LeafnodeInterest::new(seed)));
+        let table = account.interest.get_or_insert_with(Box::default);
         table.receivers.insert(slot, conn);
         self.count += 1;
         let Some(conn) = conns.get_mut(slot) else { return };

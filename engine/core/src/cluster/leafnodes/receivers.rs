@@ -72,7 +72,7 @@ pub(super) fn is_shown_to_site(conn: &Conn, filter: &[u8]) -> bool {
     publish_filters(conn).any(|allowed| subject::overlap(allowed, filter)) && !is_server_subject(filter)
 }
 
-fn publish_filters(conn: &Conn) -> impl Iterator<Item = &[u8]> {
+pub(super) fn publish_filters(conn: &Conn) -> impl Iterator<Item = &[u8]> {
     conn.admission.permissions.iter().flat_map(|permissions| permissions.publish_filters())
 }
 
