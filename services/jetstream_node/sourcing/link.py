@@ -14,7 +14,6 @@ import trio
 from msgspec.structs import astuple, replace
 
 from natsfleet.jetstream_node.schema.config import StreamSource
-from natsfleet.jetstream_node.schema.decoding import decode_source
 from natsfleet.jetstream_node.schema.errors import ApiError, as_api_error
 from natsfleet.jetstream_node.schema.info import ExternalInfo, SourceInfo, TransformInfo
 from natsfleet.jetstream_node.sourcing.consumer_request import DOMAIN_HEARTBEAT_NS, format_opening_subject
@@ -26,12 +25,10 @@ from natsfleet.jetstream_node.streams.source_validation import is_behind_mirror
 from natsfleet.jetstream_node.streams.sources import format_label
 from natsfleet.jetstream_node.transport.interest import InterestWatches
 from natsfleet.shared.engine import commands, queries
-from natsfleet.shared.engine.documents import SourceJson
 from natsfleet.shared.engine.messages import KIND_BITS, SOURCED, Subscription
 from natsfleet.shared.engine.queries import SourceView
 from natsfleet.shared.system.harms import HarmCounts
 from natsfleet.shared.telemetry.log import About, Logger
-from natsfleet.shared.wire.go_json.encoding import encode_struct
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import ErrorInfo
 
@@ -413,12 +410,11 @@ class Link:
         return state
 
     async def _query_state(self) -> SourceView:
-        source = self.origin.source
-        states = await self._store.query(self._group, queries.Sources(SourceJson(encode_struct(source))))
-        state = next((state for state in states if decode_source(state.config) == source), None)
-        if state is None:
-            raise ApiError(ErrorCode.UNAVAILABLE, "the stream is being updated")
-        return state
+        origin = self.origin
+        for state in await self._store.query(self._group, queries.Sources(origin.source_json)):
+            if origin.has_config(state.config):
+                return state
+        raise ApiError(ErrorCode.UNAVAILABLE, "the stream is being updated")
 
 
 def describe_source(

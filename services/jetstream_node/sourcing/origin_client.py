@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cached_property
 from typing import Final, TypeVar
 
 import trio
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 from natsfleet.jetstream_node.consumers.defaults import FLOW_ACK_HEARTBEAT_MAX_NS
 from natsfleet.jetstream_node.schema.config import StreamSource
+from natsfleet.jetstream_node.schema.decoding import decode_source
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.sourcing.consumer_request import (
     SECOND_NS,
@@ -23,10 +25,12 @@ from natsfleet.jetstream_node.sourcing.identity import build_identity_header, ma
 from natsfleet.jetstream_node.sourcing.untrusted import build_setup_error, read_error, read_identity
 from natsfleet.jetstream_node.streams.registry import Account, Stream
 from natsfleet.jetstream_node.transport.requester import Requester, generate_token
+from natsfleet.shared.engine.documents import SourceJson
 from natsfleet.shared.engine.queries import SourceView
 from natsfleet.shared.net.jetstream import JetStreamApi, Reply
 from natsfleet.shared.wire.base62 import short_hash
 from natsfleet.shared.wire.copy_requests import PROBE_BODY, CopyRequest
+from natsfleet.shared.wire.go_json.encoding import encode_struct
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import ErrorInfo, Sequence
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError
@@ -105,6 +109,18 @@ class OriginClient:
         self._in_memory = False
         self._has_short_heartbeat = False
         self._may_be_durable = True
+        self._matched_json: SourceJson | None = None
+
+    @cached_property
+    def source_json(self) -> SourceJson:
+        return SourceJson(encode_struct(self.source))
+
+    def has_config(self, document: SourceJson) -> bool:
+        """Return whether the stream worker's document is that of this source. An idle link asks every few seconds."""
+        if document != self._matched_json and decode_source(document) != self.source:
+            return False
+        self._matched_json = document
+        return True
 
     async def open_consumer(self, progress: SourceView, *, timeout_s: float) -> OriginConsumer:
         """Return a consumer that delivers at least the messages after `progress`."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from functools import lru_cache
 from typing import Final
 
 from msgspec.structs import replace
@@ -39,6 +40,8 @@ TEMPLATE_BYTES_MAX: Final = 32 << 10
 """The hub sends a site its template in one INFO line."""
 MIRRORS_MAX: Final = 4
 """How many mirrors of one stream a site may have, unless the template has more."""
+CACHED_TEMPLATES: Final = 4
+"""Each login applies the template several times, so what is the same for all sites is derived once."""
 
 
 def combine_grants(edge: EdgeOptions, site: str, group: str) -> SiteGrant:
@@ -68,20 +71,26 @@ def list_mirror_consumers(edge: EdgeOptions, site: str, group: str) -> dict[str,
 
 def list_site_streams(edge: EdgeOptions, site: str) -> list[StreamDeclaration]:
     """Return the streams and buckets that the site has."""
-    external = {"api": MIRROR_API, "deliver": format_downward_prefix(site)}
+    return [_fill_in(each, site) for each in complete_template(edge.template, edge.commands)]
+
+
+@lru_cache(CACHED_TEMPLATES)
+def complete_template(template: tuple[SiteStream, ...], commands: SiteCommands | None) -> tuple[StreamDeclaration, ...]:
+    """Return the streams and buckets that every site has, with a placeholder for its name."""
+    external = {"api": MIRROR_API, "deliver": format_downward_prefix(SITE_PLACEHOLDER)}
     streams = list[StreamDeclaration]()
-    for each in edge.template:
+    for each in template:
         declaration = each.site
         if each.origin:
             mirror = next(parse_json(field.json) for field in declaration.fields if field.name == "mirror")
             declaration = set_field(declaration, "mirror", mirror | {"external": external})
             declaration = _name_no_copy(declaration)
         elif not declaration.is_bucket:
-            declaration = _name_copy(each, site)
+            declaration = _name_copy(each, SITE_PLACEHOLDER)
         streams.append(declaration)
-    if edge.commands is not None:
-        streams.append(_source_commands(edge.commands, site))
-    return [_fill_in(_pass_on_confirmation(each), site) for each in streams]
+    if commands is not None:
+        streams.append(_source_commands(commands, SITE_PLACEHOLDER))
+    return tuple(map(_pass_on_confirmation, streams))
 
 
 def _source_commands(commands: SiteCommands, site: str) -> StreamDeclaration:
@@ -175,9 +184,11 @@ def format_template_file(template: JsonObject) -> str:
     return f"# The hub replaces this file. Put the site's own settings into site.conf.\nfleet: {text}\n"
 
 
+def fill_in_text(text: str, site: str) -> str:
+    """Replace the placeholders in a value of the template. A site's domain is its name."""
+    return text.replace(SITE_PLACEHOLDER, site).replace(DOMAIN_PLACEHOLDER, site)
+
+
 def _fill_in(declaration: StreamDeclaration, site: str) -> StreamDeclaration:
-    """A site's domain is its name."""
-    fields = declaration.fields
-    for placeholder in (SITE_PLACEHOLDER, DOMAIN_PLACEHOLDER):
-        fields = tuple(replace(each, json=each.json.replace(placeholder.encode(), site.encode())) for each in fields)
+    fields = tuple(replace(each, json=fill_in_text(each.json.decode(), site).encode()) for each in declaration.fields)
     return replace(declaration, name=declaration.name.replace(SITE_PLACEHOLDER, site), fields=fields)
