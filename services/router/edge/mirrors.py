@@ -60,6 +60,15 @@ class MirrorResponse(NamedTuple):
     payload: bytes
 
 
+def find_mirror_key(body: bytes) -> str | None:
+    """Return a text that is the same for all requests of one of a site's mirrors, or None if the body is not valid."""
+    try:
+        request = decode_json(body, _Request, bytes_max=REQUEST_BYTES_MAX)
+    except InvalidJsonError:
+        return None
+    return f"{_identify_mirror(request.config)} {request.stream_name}"
+
+
 async def open_mirror(
     client: JetStreamClient, site: str, allowed: Mapping[str, MirrorRight], body: bytes
 ) -> MirrorResponse | None:

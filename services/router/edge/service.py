@@ -14,6 +14,7 @@ from natsfleet.router.auth.login_waits import AccountLookup
 from natsfleet.router.auth.result import Rejected
 from natsfleet.router.edge.admin import EnrolmentError, SiteAdmin
 from natsfleet.router.edge.outage import Outage
+from natsfleet.router.edge.record_view import CHECK_INTERVAL_S, RecordView
 from natsfleet.router.edge.records import SiteRecords
 from natsfleet.router.edge.site_connections import SiteConnections
 from natsfleet.router.edge.site_mirrors import SiteMirrors
@@ -50,10 +51,9 @@ from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
 
 RESPONSE_TAG: Final = 1 << 47
 MIRROR_TAG: Final = RESPONSE_TAG + 1
-CHECK_INTERVAL_S: Final = 5.0
-"""A node that has missed the announcement of a change finds it within this time."""
 READ_PAUSE_FACTOR: Final = 4
-"""After it has read all records, a node pauses this many times as long, for up to `READ_PAUSE_MAX_S`."""
+"""After it has read the records, a node pauses this many times as long, within the two limits below."""
+READ_PAUSE_MIN_S: Final = 0.1
 READ_PAUSE_MAX_S: Final = 2.0
 REVOKED_REPORT_S: Final = 2 * 86_400
 GATHER_S: Final = 0.5
@@ -72,8 +72,7 @@ class _Store:
             MqttEngine(core.engine), account=self.number, inbox=inbox, tag=RESPONSE_TAG
         )
         self.records: Final = SiteRecords(self.client)
-        self.version: bytes | None = None
-        self.known: dict[str, SiteRecord] = {}
+        self.view: Final = RecordView(self.records)
         core.engine.unsubscribe(MIRROR_TAG)
         core.engine.subscribe(self.number, f"{MIRROR_API}.CONSUMER.>".encode(), MIRROR_TAG)
 
@@ -118,7 +117,7 @@ class EdgeService:
         nursery.start_soon(self._streams.run, name="hub streams")
 
     def summarize(self) -> Enrolment:
-        known, since_s = {} if self._store is None else self._store.known, time.time() - REVOKED_REPORT_S
+        known, since_s = {} if self._store is None else self._store.view.known, time.time() - REVOKED_REPORT_S
         joined = [name for name, each in known.items() if each.joined_s and not each.revoked_s]
         return Enrolment(
             joined=[] if self._leafnodes.policy.edge is None else joined,
@@ -131,7 +130,7 @@ class EdgeService:
         if self._store is None or self._leafnodes.policy.edge is None:
             return []
         now_s = time.time()
-        invited = (each for each in self._store.known.values() if each.find_state(now_s) == "invited")
+        invited = (each for each in self._store.view.known.values() if each.find_state(now_s) == "invited")
         return [InvitedSite(each.name, self._store.account, each.added_s) for each in invited]
 
     async def open_account(self) -> SiteAccount:
@@ -140,7 +139,7 @@ class EdgeService:
 
     def find_record(self, name: str) -> SiteRecord | None:
         """Return a site's record as of the last check, which can be a few seconds old."""
-        return None if self._store is None else self._store.known.get(name)
+        return None if self._store is None else self._store.view.known.get(name)
 
     def on_message(self, message: Delivery) -> bool:
         """Return False if the message is for another component."""
@@ -190,7 +189,7 @@ class EdgeService:
             self._leafnodes.finish_site_login(login, result)
             if isinstance(result, SiteRecord):
                 self._streams.on_login(cid)
-                self._mirrors.review(result.name)
+                self._mirrors.on_login(result, self._leafnodes.policy.edge)
                 for excess in self._connections.add(result, cid):
                     engine.close(excess, CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION, _TOO_MANY_CONNECTIONS)
 
@@ -228,7 +227,8 @@ class EdgeService:
                 await self._compare(await self._open_store(looks_up=is_first))
             is_first = False
             ended_s = trio.current_time()
-            await trio.sleep_until(ended_s + min(READ_PAUSE_FACTOR * (ended_s - started_s), READ_PAUSE_MAX_S))
+            pause_s = max(READ_PAUSE_FACTOR * (ended_s - started_s), READ_PAUSE_MIN_S)
+            await trio.sleep_until(ended_s + min(pause_s, READ_PAUSE_MAX_S))
             with trio.move_on_at(find_next_tick(CHECK_INTERVAL_S)):
                 await self._changed.wait()
 
@@ -236,14 +236,12 @@ class EdgeService:
         """Close the connections whose records have changed. A site that may stay then logs in again."""
         if (version := await store.records.read_version()) is None:
             # The stream does not exist until the first site is added.
-            if store.version is not None or self._leafnodes.enrolled:
+            if store.view.version is not None or self._leafnodes.enrolled:
                 raise StoreError(f"stream {RECORDS_STREAM} did not respond, or has no leader")
             return
-        if version != store.version:
-            known = {record.name: record async for record, _ in store.records.read_all() if record is not None}
-            store.version, store.known = version, known
+        await store.view.update(version)
         enrolled = self._leafnodes.enrolled
-        for cid, record in [(cid, each) for cid, each in enrolled.items() if store.known.get(each.name) != each]:
+        for cid, record in [(cid, each) for cid, each in enrolled.items() if store.view.known.get(each.name) != each]:
             # The login may be newer than the view.
             if (current := (await store.records.read(record.name)).record) != record:
                 is_revoked = current is None or bool(current.revoked_s) or current.key != record.key
@@ -254,7 +252,7 @@ class EdgeService:
                 self._mirrors.review(record.name)
                 self._changed.set()
         self._leafnodes.sites.forget_revoked(
-            {name for name, each in store.known.items() if each.revoked_s}, store.account
+            {name for name, each in store.view.known.items() if each.revoked_s}, store.account
         )
 
     # Requests of `natsfleet edge`.

@@ -10,7 +10,13 @@ import trio
 
 from natsfleet.router.edge.admin import EnrolmentError
 from natsfleet.router.edge.commands import CommandQueue
-from natsfleet.router.edge.mirrors import REQUEST_BYTES_MAX, MirrorResponse, open_mirror, remove_forbidden_consumers
+from natsfleet.router.edge.mirrors import (
+    REQUEST_BYTES_MAX,
+    MirrorResponse,
+    find_mirror_key,
+    open_mirror,
+    remove_forbidden_consumers,
+)
 from natsfleet.router.edge.records import SiteRecords
 from natsfleet.router.edge.stream_provider import SiteAccount
 from natsfleet.router.jetstream.client import StoreError
@@ -26,6 +32,8 @@ from natsfleet.shared.wire.edge import MIRROR_API
 
 REQUESTS_MAX: Final = 16
 """For each site. A mirror repeats a request that is dropped."""
+REQUESTS_AT_ONCE: Final = 32
+"""For all sites. The others wait here, where the next attempt of a mirror replaces the one that it has given up."""
 REVIEWS_AT_ONCE: Final = 8
 """Logins share the router's requests to JetStream, so reviews must leave most of them free."""
 REVIEW_RETRY_S: Final = 5.0
@@ -46,6 +54,8 @@ class _Site:
         self.lock = trio.StrictFIFOLock()
         """The requests of one site replace each other's consumers, so the last one must finish last."""
         self.requests = 0
+        self.attempts: dict[str, list[_Request]] = {}
+        """The requests that wait for their turn, by `find_mirror_key`. A mirror awaits only its last one."""
         self.rights: dict[str, MirrorRight] = {}
         """The rights under which the site may still have consumers."""
         self.is_review_due = False
@@ -69,6 +79,7 @@ class SiteMirrors:
         self._open_account = open_account
         self._sites: dict[str, _Site] = {}
         self._edge: EdgeOptions | None = None
+        self._turns = trio.Semaphore(REQUESTS_AT_ONCE)
         self._reviews = trio.Semaphore(REVIEWS_AT_ONCE)
 
     def on_request(self, message: Delivery) -> None:
@@ -83,7 +94,26 @@ class SiteMirrors:
             resumes_commands = message.subject.startswith(_RESUME_COMMANDS) and body != PROBE_BODY
             asks_for_history = parse_copy_request(message.headers[:REQUEST_BYTES_MAX]) is not None
             request = _Request(message.sender, message.account, message.reply, body, resumes_commands, asks_for_history)
-            self._nursery.start_soon(self._serve, site, request, name="site mirror")
+            self._queue(site, request)
+
+    def _queue(self, site: _Site, request: _Request) -> None:
+        key = None if request.resumes_commands else find_mirror_key(request.body)
+        if key is not None and key in site.attempts:
+            site.attempts[key].append(request)
+            return
+        attempts = [request]
+        if key is not None:
+            site.attempts[key] = attempts
+        self._nursery.start_soon(self._serve, site, key, attempts, name="site mirror")
+
+    def on_login(self, record: SiteRecord, edge: EdgeOptions | None) -> None:
+        """Review a site whose record has just been read, unless its rights allow every consumer that it can have."""
+        site = self._sites.setdefault(record.name, _Site())
+        rights = {} if edge is None else list_mirror_rights(edge, record.name, record.group)
+        if site.rights.keys() - rights.keys() or any(right.is_filtered for right in rights.values()):
+            self.review(record.name)
+        else:
+            site.rights |= rights
 
     def review(self, name: str) -> None:
         """Delete the site's consumers that exceed its present rights. They outlast its connection by a few seconds."""
@@ -100,21 +130,27 @@ class SiteMirrors:
                 self.review(name)
         self._edge = edge
 
-    async def _serve(self, site: _Site, request: _Request) -> None:
-        with Boundary(self._core.log, "the mirror of a site"), suppress(EnrolmentError, StoreError):
-            async with site.lock:
-                account = await self._open_account()
-                if (record := self._enrolled.get(request.cid)) is not None:
-                    if request.resumes_commands:
-                        response = await _resume_commands(account, record.name, with_history=request.asks_for_history)
-                    else:
-                        rights = list_mirror_rights(account.edge, record.name, record.group)
-                        site.rights |= rights
-                        response = await open_mirror(account.client, record.name, rights, request.body)
-                    if response:
-                        message = Message(request.account, request.reply, response.payload, b"", response.headers)
-                        self._core.engine.publish([message])
-        site.requests -= 1
+    async def _serve(self, site: _Site, key: str | None, attempts: list[_Request]) -> None:
+        async with site.lock, self._turns:
+            if key is not None:
+                del site.attempts[key]
+            with Boundary(self._core.log, "the mirror of a site"), suppress(EnrolmentError, StoreError):
+                await self._answer(site, attempts[-1])
+        site.requests -= len(attempts)
+
+    async def _answer(self, site: _Site, request: _Request) -> None:
+        account = await self._open_account()
+        if (record := self._enrolled.get(request.cid)) is None:
+            return
+        if request.resumes_commands:
+            response = await _resume_commands(account, record.name, with_history=request.asks_for_history)
+        else:
+            rights = list_mirror_rights(account.edge, record.name, record.group)
+            site.rights |= rights
+            response = await open_mirror(account.client, record.name, rights, request.body)
+        if response:
+            message = Message(request.account, request.reply, response.payload, b"", response.headers)
+            self._core.engine.publish([message])
 
     async def _run_reviews(self, name: str, site: _Site) -> None:
         with Boundary(self._core.log, "the consumers of a site"), suppress(EnrolmentError):
