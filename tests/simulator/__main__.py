@@ -8,6 +8,7 @@ import hashlib
 import itertools
 import multiprocessing
 import os
+import re
 import signal
 import sys
 import time
@@ -22,6 +23,7 @@ from tests.simulator.runs import Result, run_script
 from tests.simulator.scripts import Script, parse_script
 from tests.simulator.shrinking import shrink
 from tests.simulator.streams import Setting
+from tests.simulator.tier_checks import SUMMARY
 from tests.simulator.waivers import WAIVED
 from tests.simulator.workload import LEFT_OUT
 
@@ -33,6 +35,8 @@ ARGUMENTS = """\
   SECONDS       how long the fault lasts
   FILE_CHANGES  the number of writes and fsyncs before the power fails
   LATENCY_S     what each packet or fsync takes; one that has begun keeps it beyond the fault
+  DELAY_S       the longest time by which a request to the object store is late
+  PERCENT       the share of the requests to the object store that the fault hits
   FREE_BYTES    what the fault leaves of the disk's space
   OFFSET_S      the clock's error in whole seconds, which may be negative
   COUNT         the number of messages or requests
@@ -64,6 +68,11 @@ def parse_arguments() -> argparse.Namespace:
         "--sites", action="store_true", help="draw scripts in which the nodes are the hub of edge sites"
     )
     parser.add_argument(
+        "--tiers",
+        action="store_true",
+        help="draw scripts in which the streams have a tier, whose object store has faults",
+    )
+    parser.add_argument(
         "--routers", type=int, choices=(1, 2), help="the routers of each node, which a seed otherwise draws"
     )
     parser.add_argument("--jobs", type=count_from(1), default=1, help="the number of runs at the same time")
@@ -74,8 +83,8 @@ def parse_arguments() -> argparse.Namespace:
         parser.error("a script has its own seed, so it takes no --seed, --count or --seconds")
     if arguments.scripts and arguments.sites:
         parser.error("a script names its own sites, so it takes no --sites")
-    if arguments.scripts and arguments.routers:
-        parser.error("a script has its own settings, so it takes no --routers")
+    if arguments.scripts and (arguments.routers or arguments.tiers):
+        parser.error("a script has its own settings, so it takes no --routers or --tiers")
     try:
         arguments.scripts = {path: read_script(path) for path in arguments.scripts}
     except ValueError as error:
@@ -124,9 +133,13 @@ def report(result: Result, *, path: str, with_log: bool, is_shrunk: bool) -> Non
     outcome = f"{'FAILED' if result.failures else 'passed'} after {result.virtual_s:.0f} virtual seconds"
     left_out = f", {count} step(s) left out" if (count := result.log.count(LEFT_OUT)) else ""
     waived = ", a loss was allowed" if WAIVED in result.log else ""
-    print(f"{path or f'seed {script.seed}'}: {outcome}{left_out}{waived}, log {digest}", flush=True)
+    counts = re.search(rf"{SUMMARY}.*", result.log)
+    objects = f", {counts[0]}" if counts else ""
+    print(f"{path or f'seed {script.seed}'}: {outcome}{left_out}{waived}{objects}, log {digest}", flush=True)
     if result.failures:
         drawn = f"--sites --seed {script.seed}" if script.sites else f"--seed {script.seed}"
+        if Setting.TIERS in script.settings:
+            drawn = f"--tiers {drawn}"
         drawn += f" --routers {2 if Setting.TWO_ROUTERS in script.settings else 1}"
         command = f"{COMMAND} {path or drawn}"
         advice = f"Repeat it with its log: {command} --log\nShorten it: {command} --shrink"
@@ -144,7 +157,9 @@ def main() -> int:
     load_machines()
     preload()
     seeds = itertools.count(1 if arguments.seed is None else arguments.seed)
-    draw = functools.partial(draw_script, has_sites=arguments.sites, routers=arguments.routers)
+    draw = functools.partial(
+        draw_script, has_sites=arguments.sites, has_tiers=arguments.tiers, routers=arguments.routers
+    )
     drawn = map(draw, itertools.islice(seeds, None if arguments.seconds else arguments.count or 1))
     until_s, passed, failed = time.monotonic() + (arguments.seconds or float("inf")), 0, 0
     paths = iter(arguments.scripts)

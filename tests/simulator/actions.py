@@ -18,13 +18,17 @@ from tests.simulator.faults import Faults
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import is_action
 from tests.simulator.placement import Placement
+from tests.simulator.readers import Readers
 from tests.simulator.scripts import CHECK, Script, Step
 from tests.simulator.site_faults import SiteFaults
-from tests.simulator.streams import SUITABLE
+from tests.simulator.streams import SUITABLE, Setting
 from tests.simulator.tenant import Tenant
+from tests.simulator.tier_changes import TierChanges
+from tests.simulator.tier_faults import TierFaults
 
 DURATION_MAX_S = 3600
 OWNERS_WITH_SITES = (SiteFaults, Events, Buckets)
+OWNERS_WITH_TIERS = (TierFaults, TierChanges)
 
 
 class Action(NamedTuple):
@@ -35,7 +39,18 @@ class Action(NamedTuple):
 
 ACTIONS = {
     name.replace("_", "-"): Action(owner, method, list(inspect.signature(method).parameters.values())[1:])
-    for owner in (Faults, Changes, Placement, Ledger, Devices, Backups, Tenant, *OWNERS_WITH_SITES)
+    for owner in (
+        Faults,
+        Changes,
+        Placement,
+        Ledger,
+        Devices,
+        Backups,
+        Tenant,
+        Readers,
+        *OWNERS_WITH_SITES,
+        *OWNERS_WITH_TIERS,
+    )
     for name, method in vars(owner).items()
     if is_action(method)
 }
@@ -65,6 +80,8 @@ def convert_arguments(step: Step, script: Script, find: Callable[[str], object])
         raise ValueError(f"'{step}' has an unknown action; the actions are {', '.join([*ACTIONS, CHECK])}")
     if ACTIONS[step.action].owner in OWNERS_WITH_SITES and not script.sites:
         raise ValueError(f"'{step}' needs a script with sites")
+    if ACTIONS[step.action].owner in OWNERS_WITH_TIERS and Setting.TIERS not in script.settings:
+        raise ValueError(f"'{step}' needs the setting {Setting.TIERS.value}")
     parameters, arguments = ACTIONS[step.action].parameters, []
     misfit = f"'{step}' does not fit '{format_usage(step.action)}'"
     if len(parameters) != len(step.arguments):

@@ -20,7 +20,14 @@ from tests.simulator.edge import Hub, format_hub_config, site_names
 from tests.simulator.marks import LeftOutError
 from tests.simulator.nodes import MQTT_PORT, ROUTE_PORT, Node, Surroundings
 from tests.simulator.scripts import Script
-from tests.simulator.streams import OFFERS_TEMPLATE, SYNC_INTERVAL_S, Setting, configure
+from tests.simulator.streams import (
+    OFFERS_TEMPLATE,
+    SYNC_INTERVAL_S,
+    Setting,
+    configure,
+    format_tier_config,
+    format_tiered_template,
+)
 
 TIMEOUT_S = 2.0
 ACCOUNT, TENANT_ACCOUNT, TENANT_USER = "APP", "TENANT", "tenant"
@@ -41,6 +48,7 @@ class Cluster:
     def __init__(self, surroundings: Surroundings, script: Script) -> None:
         self.network, self.log, self.settings = surroundings.network, surroundings.log, script.settings
         self.nursery = surroundings.nursery
+        self.scheduler = surroundings.scheduler
         self.streams = {stream.name: configure(stream, script.settings) for stream in script.streams}
         self.servers = {name: Node(name, surroundings) for name in node_names(script.nodes)}
         self.hub = Hub(self.servers.values(), surroundings)
@@ -66,15 +74,22 @@ class Cluster:
         domain, hub = "", ""
         if self.hub.sites:
             domain, hub = "domain: hub, ", format_hub_config(replicas=3, edge=OFFERS_TEMPLATE)
+        tiers = ""
+        if Setting.TIERS in self.settings:
+            tiers = format_tier_config(self.settings, has_sites=bool(self.hub.sites))
+            hub += format_tiered_template(self.settings) if self.hub.sites else ""
+        granted = choose(Setting.TIERS, 'tiers: "*"')
+        limits = f"{{ {granted} }}" if granted else "enabled"
         return f"""{hub}
+            {tiers}
             {mqtt}server_tags: [{tags}]
             jetstream {{ {domain}{self._keys.get(node.name, "")}{interval}store_dir: "{node.directory}" }}
             cluster {{ {FAST_PING_CONFIG}{pool}name: C, listen: "{node.host}:{ROUTE_PORT}", routes: [{routes}] }}
             fleet {{ {routers}stream_workers: {2 if Setting.TWO_WORKERS in self.settings else 1} }}
             accounts {{
-                {ACCOUNT} {{ jetstream: enabled, users: [{{user: app, password: app}}] }}
+                {ACCOUNT} {{ jetstream: {limits}, users: [{{user: app, password: app}}] }}
                 {TENANT_ACCOUNT} {{
-                    jetstream {{ max_file: 40MB, max_mem: 20MB }}
+                    jetstream {{ {granted}max_file: 40MB, max_mem: 20MB }}
                     users: [{{user: {TENANT_USER}, password: {TENANT_USER}}}]
                 }}
                 SYS {{ users: [{{user: sys, password: sys}}] }}

@@ -11,16 +11,19 @@ from natsfleet.jetstream_node.rpc.peer_rpc import RETRY_S
 from tests.faults.history.records import Stream
 from tests.faults.history.streams import STREAMS
 from tests.kit.jetstream_clusters import node_names
-from tests.simulator.actions import ACTIONS, OWNERS_WITH_SITES, list_names
+from tests.simulator.actions import ACTIONS, OWNERS_WITH_SITES, OWNERS_WITH_TIERS, list_names
 from tests.simulator.buckets import KEYS
 from tests.simulator.cluster import FOLLOWERS, LEADER_OF, META_NAME
 from tests.simulator.devices import Devices
 from tests.simulator.edge import site_names
 from tests.simulator.events import SETTLING_S
 from tests.simulator.faults import Faults
+from tests.simulator.readers import Readers
 from tests.simulator.scripts import CHECK, Script, Step
 from tests.simulator.site_faults import SiteFaults
-from tests.simulator.streams import BACKUP, COPIES, HUB_SETTINGS, LEDGER, SUITABLE, Setting
+from tests.simulator.streams import BACKUP, COPIES, HUB_SETTINGS, LEDGER, SUITABLE, TIER_SETTINGS, Setting
+from tests.simulator.tier_changes import TierChanges
+from tests.simulator.tier_faults import TierFaults
 
 YEAR_S = 365 * 86400
 ROUND_TRIPS_S = 0.005
@@ -45,18 +48,20 @@ _WEIGHTS = {
     "publish-large": 0.7,
 }
 """How often a round uses a change, compared with one that is not listed."""
-_COSTLY = ("use-api", "publish-large", "admin-remove", "admin-remove-dead")
+_COSTLY = ("use-api", "publish-large", "admin-remove", "admin-remove-dead", "get-each")
 """A round has each of these only once, because it takes as long as all other steps."""
 _SLOW_FAULTS = ("slow-link", "fill-copy")
 """These outlast the time by which the hub's figure for a backlog may be late."""
+_TIER_SENSITIVE = ("read", "delete-message", "snapshot", "run-backup", "back-up", "restore", "recreate", "publish")
+"""A round with tiers has a few of these, or of the actions that only such rounds have."""
 _BACKLOG_ROUND_ODDS = 0.25
 _TWO_ROUTERS_ODDS = 0.25
 _OF_SECOND_ROUTER = {"kill-router": "kill-second-router", "pause-router": "pause-second-router"}
 
 
-def draw_script(seed: int, *, has_sites: bool = False, routers: int | None = None) -> Script:
+def draw_script(seed: int, *, has_sites: bool = False, has_tiers: bool = False, routers: int | None = None) -> Script:
     """Without `routers`, the seed draws their number. The rest of its script is the same for either number."""
-    script = _draw_script_for_one_router(seed, has_sites=has_sites)
+    script = _draw_script_for_one_router(seed, has_sites=has_sites, has_tiers=has_tiers)
     rng = random.Random(f"routers {seed}")
     drawn = 2 if rng.random() < _TWO_ROUTERS_ODDS else 1
     if (routers or drawn) == 1:
@@ -68,13 +73,15 @@ def draw_script(seed: int, *, has_sites: bool = False, routers: int | None = Non
     return replace(script, settings=(*script.settings, Setting.TWO_ROUTERS), steps=tuple(steps))
 
 
-def _draw_script_for_one_router(seed: int, *, has_sites: bool) -> Script:
+def _draw_script_for_one_router(seed: int, *, has_sites: bool, has_tiers: bool) -> Script:
     rng = random.Random(seed)
-    choices = [each for each in Setting if each != Setting.TWO_ROUTERS]
+    choices = [each for each in Setting if each != Setting.TWO_ROUTERS and each not in TIER_SETTINGS]
     settings = tuple(each for each in choices if rng.random() < _SETTING_ODDS.get(each, _OTHER_SETTING_ODDS))
     nodes, streams = rng.choice((3, 3, 3, 4, 5)), _draw_streams(rng)
     if LEDGER not in streams:
         settings = tuple(each for each in settings if each != Setting.MQTT)
+    if has_tiers:
+        settings = (*(each for each in settings if each != Setting.MEMORY), *_draw_tier_settings(rng))
     script = Script(seed, nodes, streams, settings, ())
     if has_sites:
         settings = tuple(each for each in settings if each in HUB_SETTINGS)
@@ -85,6 +92,15 @@ def _draw_script_for_one_router(seed: int, *, has_sites: bool) -> Script:
     if has_sites and rng.random() < _BACKLOG_ROUND_ODDS:
         steps += [Step(0, CHECK), *_Planner(rng, script).draw_backlog_round()]
     return replace(script, steps=tuple(steps))
+
+
+def _draw_tier_settings(rng: random.Random) -> list[Setting]:
+    settings = [Setting.TIERS]
+    if rng.random() < 0.3:
+        settings.append(Setting.TIER_DELAYS)
+    if rng.random() < 0.25:
+        settings.append(rng.choice((Setting.KEEP_LOCAL_AGE, Setting.KEEP_LOCAL_AGE, Setting.KEEP_LOCAL_SIZE)))
+    return settings
 
 
 def _draw_streams(rng: random.Random) -> tuple[Stream, ...]:
@@ -116,11 +132,13 @@ class _Planner:
             self._timed.append((0, Step(0, "scale", (LEDGER.name, "n1", "1"))))
         possible = [name for name in ACTIONS if self._is_possible(name)]
         faults = rng.sample([name for name in possible if ACTIONS[name].owner is Faults], rng.randint(1, 4))
-        others = [name for name in possible if ACTIONS[name].owner not in (Faults, SiteFaults)]
+        others = [name for name in possible if ACTIONS[name].owner not in (Faults, SiteFaults, TierFaults)]
         changes = rng.choices(others, [_WEIGHTS.get(name, 1) for name in others], k=rng.randint(2, 5))
         actions = [*rng.choices(faults, k=rng.randint(1, 5)), *rng.choices(changes, k=rng.randint(1, 16))]
         if script.sites:
             actions += rng.sample([name for name in possible if ACTIONS[name].owner is SiteFaults], rng.randint(1, 2))
+        if Setting.TIERS in script.settings:
+            actions += self._draw_tier_actions(possible)
         rng.shuffle(actions)
         for action in actions:
             self._add_near_anchor(action, changes)
@@ -129,6 +147,17 @@ class _Planner:
             self._alternate_replicas()
         starts = [0, *(start for start, _ in self._timed)]
         return [replace(step, delay_s=round(start - starts[at], 3)) for at, (start, step) in enumerate(self._timed)]
+
+    def _draw_tier_actions(self, possible: list[str]) -> list[str]:
+        rng = self._rng
+        faults = [name for name in possible if ACTIONS[name].owner is TierFaults]
+        actions = rng.sample(faults, rng.choice((0, 1, 1, 2, 2, 3)))
+        changes = [
+            name for name in possible if ACTIONS[name].owner in (TierChanges, Readers) or name in _TIER_SENSITIVE
+        ]
+        if changes:
+            actions += rng.choices(changes, k=rng.randint(1, 4))
+        return actions
 
     def _draw_loss_of_two_replicas(self, stream: Stream) -> list[Step]:
         """One replica falls behind, the second loses its disk, and the operator tries to remove the third as dead."""
@@ -170,6 +199,8 @@ class _Planner:
         if action in _OF_SECOND_ROUTER.values():  # `draw_script` puts these in the place of others.
             return False
         if action == "idle":  # The faults of an ordinary round need unsent events.
+            return False
+        if ACTIONS[action].owner in (*OWNERS_WITH_TIERS, Readers) and Setting.TIERS not in self._script.settings:
             return False
         if ACTIONS[action].owner in OWNERS_WITH_SITES:
             return self._script.sites > 0
@@ -224,6 +255,8 @@ class _Planner:
         choices = {
             "seconds": [round(rng.uniform(*span), 2) for span in ((0, 0.3), (0.3, 3), (0.3, 3), (3, 12))],
             "latency_s": (0.002, 0.02, 0.2),
+            "delay_s": (0.03, 0.5, 3, 6),
+            "percent": (30, 70, 100, 100),
             "file_changes": range(12),
             "free_bytes": (0, 64 << 10, 4 << 20),
             "offset_s": (-YEAR_S, -10, 10, YEAR_S),

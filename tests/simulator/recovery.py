@@ -25,12 +25,17 @@ from tests.simulator.edge import Site
 from tests.simulator.events import Events, name_copy
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import Failure
-from tests.simulator.streams import BACKUP, BUCKETS, COPIES, LEDGER, MIRROR, SETTINGS
+from tests.simulator.readers import Readers
+from tests.simulator.streams import BACKUP, BUCKETS, COPIES, LEDGER, MIRROR, SETTINGS, SUITABLE, Setting
 from tests.simulator.tenant import Tenant
+from tests.simulator.tier_checks import TierChecks
 
 RECOVERY_S = 60.0
 """The virtual time within which each condition must hold."""
 POLL_S = 0.25
+OLD_MESSAGES = 16
+OLD_MESSAGE_BYTES = 100
+"""A tiered stream begins with these, which fill objects of several chunks."""
 
 
 @dataclass
@@ -46,6 +51,8 @@ class Recovery:
     tenant: Tenant
     events: Events
     buckets: Buckets
+    readers: Readers
+    tiers: TierChecks
     first_tasks: Counter[str] | None = None
 
     async def create_streams(self, via: str) -> None:
@@ -74,6 +81,9 @@ class Recovery:
             if self.cluster.hub.sites:
                 nursery.start_soon(self._check_sites, via)
         await self._wait_healthy()
+        if Setting.TIERS in self.cluster.settings:
+            with self.tiers.silence():
+                await self._check_tiers(via)
         await self._check_leftovers()
 
     # Streams
@@ -162,6 +172,35 @@ class Recovery:
         await self._wait_healthy()
         await _wait("the streams of the tenant to be deleted", purge)
 
+    # Tiers
+
+    async def _check_tiers(self, via: str) -> None:
+        """The first check reads nothing back, so that the caches are empty when the faults begin."""
+        is_first = self.first_tasks is None
+        if is_first:
+            self.tiers.note_groups()
+            await self._publish_old_messages(via)
+        await _wait("the tiers to settle", self.tiers.find_problem)
+        if is_first:
+            return
+        for stream in self.cluster.streams.values():
+            await _wait(f"{stream.name} to be read from its tier", partial(self._find_read_problem, stream, via))
+            if stream in SUITABLE["Published"]:
+                replay = partial(self.readers.replay, stream, self.cluster.servers[via])
+                await eventually(replay, within_s=RECOVERY_S, poll_s=POLL_S, what=f"a replay of {stream.name}")
+        for site in self.cluster.hub.sites.values():
+            await self._check_copy(site, via)
+            await self._check_buckets(site, via)
+
+    async def _publish_old_messages(self, via: str) -> None:
+        for stream in self.cluster.streams.values():
+            if stream not in SUITABLE["Published"]:
+                continue
+            subjects = list_subjects(stream)
+            for number in range(OLD_MESSAGES - 1):
+                await self.clients[via].send(stream, Publish(subjects[number % len(subjects)], OLD_MESSAGE_BYTES))
+            await self.clients[via].call(stream, Publish(subjects[-1], OLD_MESSAGE_BYTES))
+
     # Sites
 
     async def _check_sites(self, via: str) -> None:
@@ -179,6 +218,9 @@ class Recovery:
 
     async def _check_events(self, site: Site, via: str) -> None:
         await _wait(f"{site.name} to work", partial(self.events.find_site_problem, site))
+        await self._check_copy(site, via)
+
+    async def _check_copy(self, site: Site, via: str) -> None:
         find_missing = partial(self.events.find_missing, site, via, self.events.list_owed(site))
         await _wait(f"the hub to have each event of {site.name}", find_missing)
 

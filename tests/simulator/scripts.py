@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from tests.faults.history.records import Stream
-from tests.simulator.streams import ALL_STREAMS, COPIES, HUB_SETTINGS, LEDGER, Setting
+from tests.simulator.streams import ALL_STREAMS, COPIES, HUB_SETTINGS, LEDGER, TIER_SETTINGS, Setting
 
 CHECK = "check"
 Choice = TypeVar("Choice")
@@ -68,6 +68,10 @@ def parse_script(text: str) -> Script:
     settings = _take_list(lines, "settings", {each.value: each for each in Setting})
     if Setting.MQTT in settings and LEDGER not in streams:
         raise ValueError(f"the setting {Setting.MQTT.value} needs the stream {LEDGER.name}")
+    if Setting.TIERS not in settings and (dependent := [each.value for each in settings if each in TIER_SETTINGS]):
+        raise ValueError(f"the setting {dependent[0]} needs the setting {Setting.TIERS.value}")
+    if Setting.TIERS in settings and Setting.MEMORY in settings:
+        raise ValueError("a memory stream cannot have a tier")
     if sites and (unsuitable := [each.value for each in settings if each not in HUB_SETTINGS]):
         raise ValueError(f"a script with sites cannot have the setting {unsuitable[0]}")
     return Script(int(numbers[1]), int(numbers[2]), streams, settings, tuple(map(_parse_step, lines)), sites)

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection
 from dataclasses import replace
 from enum import Enum
 
+from natsfleet.shared.wire.jetstream_values import KEEP_LOCAL_KEY, TIER_KEY
 from tests.faults.history.records import Stream
 from tests.faults.history.streams import STREAMS
 
@@ -37,6 +39,9 @@ SETTINGS, OFFERS = BUCKETS = ("settings", "offers")
 """The hub's buckets, which the sites mirror. The first is in the shipped template, and the keys of the second expire."""
 OFFERS_TEMPLATE = f'buckets {{ {OFFERS} {{ mirror {{ name: {OFFERS} }}, hub {{ num_replicas: 3, ttl: "3s" }} }} }}'
 
+COLD_TIER, ARCHIVE_TIER = TIERS = ("cold", "archive")
+"""Each stream begins in the first."""
+
 
 class Setting(Enum):
     ENCRYPTION = "encryption"
@@ -56,7 +61,18 @@ class Setting(Enum):
     """Each node has an MQTT device, which publishes into the ledger."""
     TWO_ROUTERS = "two-routers"
     """Each node has two routers, and each connection of a client goes to either."""
+    TIERS = "tiers"
+    """The nodes have tiers with small objects. The streams upload each message at once, and keep none on their disks."""
+    TIER_DELAYS = "tier-delays"
+    """Uploads wait a second for further messages, and deletions three seconds for readers."""
+    KEEP_LOCAL_AGE = "keep-local-age"
+    """The streams keep the messages of one second on their disks."""
+    KEEP_LOCAL_SIZE = "keep-local-size"
+    """The streams keep 300 bytes of messages on their disks."""
 
+
+TIER_SETTINGS = (Setting.TIERS, Setting.TIER_DELAYS, Setting.KEEP_LOCAL_AGE, Setting.KEEP_LOCAL_SIZE)
+"""The others need the first."""
 
 HUB_SETTINGS = (
     Setting.ENCRYPTION,
@@ -64,6 +80,7 @@ HUB_SETTINGS = (
     Setting.ONE_ROUTE,
     Setting.FREQUENT_CHECKPOINTS,
     Setting.TWO_ROUTERS,
+    *TIER_SETTINGS,
 )
 """These suit a script with sites."""
 
@@ -74,9 +91,37 @@ def configure(stream: Stream, settings: Collection[Setting]) -> Stream:
     metadata = {"natsfleet.reads": "local"} if is_local else {"natsfleet.stale_reads": "deny"}
     if Setting.STREAM_INTERVAL in settings:
         metadata["natsfleet.sync_interval"] = f"{SYNC_INTERVAL_S}s"
-    overrides = {"metadata": metadata}
+    overrides = {"metadata": metadata | build_tier_metadata(settings)}
     if Setting.MEMORY in settings and not stream.host:
         overrides["storage"] = "memory"
     elif Setting.COMPRESSION in settings:
         overrides["compression"] = "s2"
     return replace(stream, overrides=overrides)
+
+
+def build_tier_metadata(settings: Collection[Setting]) -> dict[str, str]:
+    if Setting.TIERS not in settings:
+        return {}
+    keep_local = "0"
+    if Setting.KEEP_LOCAL_AGE in settings:
+        keep_local = "1s"
+    if Setting.KEEP_LOCAL_SIZE in settings:
+        keep_local = "300B"
+    return {TIER_KEY: COLD_TIER, KEEP_LOCAL_KEY: keep_local}
+
+
+def format_tier_config(settings: Collection[Setting], *, has_sites: bool) -> str:
+    """No node opens these directories, because the simulator's object store takes their place."""
+    tiers = ", ".join(f'{name} {{ url: "/simulated/{name}" }}' for name in TIERS)
+    delays = 'tier_upload_delay: "0s", tier_delete_delay: "500ms"'
+    if Setting.TIER_DELAYS in settings:
+        delays = 'tier_upload_delay: "1s", tier_delete_delay: "3s"'
+    size = "16KB" if has_sites else "1KB"  # The sites' events are larger, and come in hundreds.
+    return f"fleet {{ tiers {{ {tiers} }}, tier_object_bytes: {size}, tier_stamp_interval: '4s', {delays} }}"
+
+
+def format_tiered_template(settings: Collection[Setting]) -> str:
+    """Give a tier to the hub's buckets, and to its copies of the sites' events."""
+    hub = f"hub {{ metadata: {json.dumps(build_tier_metadata(settings))} }}"
+    buckets = ", ".join(f"{name} {{ {hub} }}" for name in BUCKETS)
+    return f"fleet {{ edge {{ streams {{ EVENTS {{ {hub} }} }}, buckets {{ {buckets} }} }} }}"

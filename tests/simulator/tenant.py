@@ -19,6 +19,7 @@ from tests.kit.raw_client import Message
 from tests.simulator.cluster import TENANT_USER, Cluster, encode_body
 from tests.simulator.marks import action
 from tests.simulator.nodes import Node
+from tests.simulator.streams import build_tier_metadata
 
 SECOND = 10**9
 WAIT_S = 0.05
@@ -87,8 +88,18 @@ class Tenant:
                     await self._send(js, request, rng)
                     await pace(rng.choice(_PAUSES_S), why="the timers of streams and consumers expire")
 
+    def _add_tier(self, request: _Request) -> object:
+        """Return the request's body. With the setting `tiers`, each stream that can have a tier gets one."""
+        config = request.body
+        tier = build_tier_metadata(self._cluster.settings)
+        if not tier or not request.subject.startswith(("$JS.API.STREAM.CREATE.", "$JS.API.STREAM.UPDATE.")):
+            return config
+        if config.get("storage") == "memory" or config.get("allow_msg_counter"):
+            return config
+        return config | {"metadata": config.get("metadata", {}) | tier}
+
     async def _send(self, js: JetStreamClient, request: _Request, rng: random.Random) -> None:
-        body = encode_body(request.body)
+        body = encode_body(self._add_tier(request))
         reply = await js.send(request.subject, body, headers=header_block(*request.headers) if request.headers else b"")
         outcome = "no answer"
         with trio.move_on_after(WAIT_S):

@@ -37,6 +37,19 @@ def test_j17_nodes_recover_and_agree_on_the_meta_state():
     assert simulate("--seed", 5, "--count", 20).endswith("\n20 passed, 0 failed\n")
 
 
+@pytest.mark.parametrize(("options", "count"), [((), 3), (("--sites", "--routers", 2), 1)])
+def test_seeds_with_tiers_pass_and_read_their_messages_from_objects(options, count):
+    output = simulate("--tiers", "--count", count, *options)
+    assert len(re.findall(r": passed .* objects: [1-9]\d* put, [1-9]\d* fetched", output)) == count
+
+
+def test_script_with_tiers_repeats_its_log(tmp_path):
+    steps = "0 garble-tier 70 1\n0 replay ORDERS n1\n0 erase-newest ORDERS n2\n0.1 switch-tier ORDERS n3\n"
+    (tmp_path / "script").write_text(f"{HEAD}settings one-route encryption tiers\n{steps}")
+    first = simulate(tmp_path / "script", "--log")
+    assert simulate(tmp_path / "script", "--log") == first
+
+
 def test_loss_of_the_only_copy_is_reported_and_its_script_is_shortened(tmp_path):
     (tmp_path / "script").write_text("seed 1 nodes 3\nstreams ORDERS SINGLE\n0 step-down ORDERS n1\n0.1 wipe n3 0.1\n")
     output = simulate(tmp_path / "script", "--shrink", code=1)
@@ -62,7 +75,7 @@ def test_number_of_routers_changes_no_other_part_of_a_script():
 
 
 def test_drawn_scripts_use_every_action_and_survive_printing():
-    scripts = [draw_script(seed, has_sites=seed % 5 == 0) for seed in range(1000)]
+    scripts = [draw_script(seed, has_sites=seed % 5 == 0, has_tiers=seed % 3 == 0) for seed in range(1000)]
     assert {step.action for script in scripts for step in script.steps} == {*ACTIONS, CHECK}
     for script in scripts:
         check_steps(script)
@@ -79,6 +92,9 @@ def test_drawn_scripts_use_every_action_and_survive_printing():
         (f"{HEAD}0 put n1 0", "needs a script with sites"),
         ("seed 1 nodes 3\nsites 1\n0 outage s2 1 1", "SITE is one of s1"),
         ("seed 1 nodes 3\nsites 1\nsettings memory", "cannot have the setting memory"),
+        (f"{HEAD}0 fail-tier 100 1", "needs the setting tiers"),
+        (f"{HEAD}settings tier-delays", "the setting tier-delays needs the setting tiers"),
+        (f"{HEAD}settings tiers memory", "a memory stream cannot have a tier"),
         (f"{HEAD}settings fast", "'fast' is none of the settings"),
         (f"{HEAD}kill n1 1", "a step begins with a delay"),
         (f"{HEAD}0 melt n1", "unknown action"),

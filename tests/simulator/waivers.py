@@ -24,9 +24,11 @@ class Waivers:
     def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
         self._cluster, self._settings, self._recorder = cluster, cluster.settings, recorder
         self.on_waived: Callable[[Stream, float], None] | None = None
+        self.on_resumed: Callable[[Stream], None] | None = None
         cluster.log.on_error = self._on_error
         self.has_damaged = False
         """A damaged file may go unnoticed beyond the next check."""
+        self.waived_streams: set[Stream] = set()
         self.begin_round()
 
     def begin_round(self) -> None:
@@ -75,11 +77,14 @@ class Waivers:
             if (since := self._find_start(stream)) == NEVER:
                 continue
             self._cluster.log.write("script", f"{stream.name} {WAIVED} since {since:.3f}")
+            self.waived_streams.add(stream)
             for request in self._recorder.history.requests:
                 is_logged = request.stream == stream and isinstance(request.operation, Publish | Purge | DeleteMessage)
                 if is_logged and request.succeeded_at > since:
                     request.succeeded_at = NEVER
             self.on_waived(stream, since)
+            if stream in self._resumed:
+                self.on_resumed(stream)
 
     def _find_start(self, stream: Stream) -> float:
         if stream in self._resumed and self._has_wiped:

@@ -24,12 +24,17 @@ from tests.simulator.events import Events
 from tests.simulator.faults import Faults
 from tests.simulator.ledger import Ledger
 from tests.simulator.marks import LeftOutError
+from tests.simulator.object_store import ObjectStore
 from tests.simulator.placement import Placement
+from tests.simulator.readers import Readers
 from tests.simulator.recovery import Recovery
 from tests.simulator.scripts import CHECK, Script, Step
 from tests.simulator.site_faults import SiteFaults
-from tests.simulator.streams import LEDGER, SUITABLE
+from tests.simulator.streams import LEDGER, SUITABLE, Setting
 from tests.simulator.tenant import Tenant
+from tests.simulator.tier_changes import TierChanges
+from tests.simulator.tier_checks import TierChecks
+from tests.simulator.tier_faults import TierFaults
 from tests.simulator.waivers import Waivers
 
 PUBLISH_INTERVAL_S = 0.2
@@ -45,16 +50,21 @@ class Workload:
         self._waivers = waivers = Waivers(cluster, recorder)
         self._ledger, self._backups = Ledger(cluster, recorder, waivers), Backups(cluster, recorder)
         self._devices = Devices(cluster, recorder)
-        checked = Changes(cluster, clients, recorder), self._ledger, self._devices, self._backups, Tenant(cluster)
+        changes = Changes(cluster, clients, recorder)
+        checked = changes, self._ledger, self._devices, self._backups, Tenant(cluster)
         self._events, faults = Events(cluster, recorder), Faults(cluster, recorder, waivers)
-        checked += self._events, Buckets(cluster)
-        self._recovery = Recovery(cluster, clients, *checked)
+        checked += self._events, Buckets(cluster), Readers(cluster, recorder)
+        self._store = ObjectStore(cluster, recorder, script.seed)
+        self._tiers = TierChecks(cluster, self._store, recorder, waivers)
+        self._recovery = Recovery(cluster, clients, *checked, self._tiers)
         owners = faults, SiteFaults(cluster, faults, self._events), Placement(cluster, waivers), *checked
+        owners += TierFaults(self._store, faults), TierChanges(cluster, clients, recorder, changes, self._ledger)
         self._owners = {type(owner): owner for owner in owners}
 
     async def play(self) -> None:
         """Return after the last check, or after the first that shows a failure."""
         background = self._cluster.nursery
+        self._store.install()
         for node in self._cluster.servers.values():
             node.start()
         await self._recovery.create_streams(self._draw_node())
@@ -89,10 +99,14 @@ class Workload:
     def _list_failures(self) -> list[str]:
         history = self._recorder.history
         findings = [describe(finding, history) for finding in check(history)]
-        return [*findings, *self._ledger.list_failures(), *self._backups.list_failures(), *self._events.list_failures()]
+        for owner in (self._ledger, self._backups, self._events, self._tiers):
+            findings += owner.list_failures()
+        return findings
 
     def finish(self) -> list[str]:
         self._cluster.log.write("script", summarize(self._recorder.history))
+        if Setting.TIERS in self._script.settings:
+            self._cluster.log.write("script", self._tiers.summarize())
         return self._list_failures()
 
     async def _perform(self, step: Step) -> None:
@@ -115,6 +129,8 @@ class Workload:
         if not (streams := [stream for stream in self._script.streams if stream in SUITABLE["Published"]]):
             return
         async for _ in every(PUBLISH_INTERVAL_S):
+            if self._tiers.wants_silence:
+                continue
             stream = self._rng.choice(streams)
             node, subject = self._draw_node(), self._rng.choice(list_subjects(stream))
             if stream == LEDGER and self._devices.by_node and self._rng.random() < MQTT_SHARE:
@@ -124,6 +140,8 @@ class Workload:
 
     async def _record_steadily(self) -> None:
         async for _ in every(PUBLISH_INTERVAL_S):
+            if self._tiers.wants_silence:
+                continue
             await self._events.record_unless_idle(self._rng.choice(list(self._cluster.hub.sites.values())))
 
     def _draw_node(self) -> str:

@@ -653,6 +653,7 @@ impl ToPy for operations::ObjectAction {
         Self::Get => "get".to_py(py),
         Self::Delete => "delete".to_py(py),
         Self::Forget => "forget".to_py(py),
+        Self::ForgetStream => "forget_stream".to_py(py),
     } }
 }
 impl ToPy for operations::ObjectRequest {

@@ -15,7 +15,7 @@ from natsfleet.jetstream_node.cluster.leaders import LeaderTracker
 from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
-from natsfleet.jetstream_node.tiers.ownership import name_folder
+from natsfleet.jetstream_node.tiers.ownership import name_folder, parse_group
 from natsfleet.jetstream_node.tiers.stamps import StampKeeper
 from natsfleet.jetstream_node.tiers.tier import NODE, Tier
 from natsfleet.shared.engine.operations import META, FindOrphans
@@ -33,20 +33,9 @@ _UNFINISHED_SUFFIX: Final = ".new"
 """A node that crashes during a put leaves such a file in a directory."""
 
 
-def count_deletions(machine: MetaStateMachine) -> int:
+def _count_deletions(machine: MetaStateMachine) -> int:
     """Return a number that grows whenever a stream is deleted."""
     return machine.next_group - len(machine.by_group)
-
-
-def is_of_deleted_stream(machine: MetaStateMachine, name: str) -> bool:
-    """Return whether an object, or a folder below that of an owner, belongs to a stream that has been deleted."""
-    group = _parse_group(name)
-    return group is not None and machine.was_deleted(group)
-
-
-def _parse_group(name: str) -> int | None:
-    text = name.partition("/")[2].partition("/")[0]
-    return int(text) if text.isascii() and text.isdecimal() else None
 
 
 class Collector:
@@ -75,10 +64,10 @@ class Collector:
             if not self._leaders.is_leader(META) or not self._stamps.owner_id:
                 seen_deletions = -1
                 continue
-            has_deletions = count_deletions(self._machine) != seen_deletions
+            has_deletions = _count_deletions(self._machine) != seen_deletions
             if not has_deletions and trio.current_time() < due_s:
                 continue
-            seen_deletions = count_deletions(self._machine)
+            seen_deletions = _count_deletions(self._machine)
             try:
                 has_removed = await self._remove_streams(self._stamps.owner_id)
             except StorageError:
@@ -90,7 +79,8 @@ class Collector:
         """Return whether there was an object to delete."""
         has_removed = False
         for folder in await self._list_folders(owner_id):
-            if is_of_deleted_stream(self._machine, folder):
+            group = parse_group(folder)
+            if group is not None and self._machine.was_deleted(group):
                 names = await self._tier.list_objects(folder)
                 await self._delete(names, owner_id=owner_id)
                 await self._tier.remove_folder(folder)
@@ -111,7 +101,7 @@ class Collector:
 
     async def _remove_orphans(self, owner_id: int) -> None:
         for folder in await self._list_folders(owner_id):
-            group = _parse_group(folder)
+            group = parse_group(folder)
             if group not in self._machine.by_group or not self._leaders.is_leader(group):
                 continue
             names = await self._tier.list_objects(folder)

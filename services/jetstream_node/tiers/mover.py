@@ -12,6 +12,7 @@ import trio
 from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
 from natsfleet.jetstream_node.tiers.cache import Fetch, Part
+from natsfleet.jetstream_node.tiers.ownership import parse_group
 from natsfleet.jetstream_node.tiers.stamps import StampKeeper
 from natsfleet.jetstream_node.tiers.tier import NODE, Tier
 from natsfleet.shared.engine.operations import AwaitObjectRequests, FinishObjectRequest, ObjectRequest
@@ -65,7 +66,11 @@ class ObjectMover:
     def _start(self, request: ObjectRequest, nursery: trio.Nursery) -> None:
         """Tasks start in any order, so what a `forget` must find or precede is done here."""
         tier = self._tiers.get(request.tier)
-        if request.action == "forget":
+        if request.action == "forget_stream":
+            for each in self._tiers.values():
+                each.cache.forget_each(lambda name: parse_group(name) == request.group)
+                nursery.start_soon(each.cache.trim)
+        elif request.action == "forget":
             if tier is not None:
                 tier.cache.forget(request.name)
                 nursery.start_soon(tier.cache.trim)

@@ -16,6 +16,7 @@ See `docs/reference/tiers.md#copies-of-a-cluster`.
 from __future__ import annotations
 
 import re
+import zlib
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
@@ -35,14 +36,20 @@ class Stamp(NamedTuple):
     is_claim: bool = False
 
     def encode(self) -> bytes:
-        numbers = b"natsfleet tier 1\nplace %d\ngeneration %d\ntoken %d\n" % (self.place, self.generation, self.token)
-        return numbers + b"claim\n" if self.is_claim else numbers
+        """Without the checksum, one wrong digit would look like the stamp of another cluster."""
+        fields = b"natsfleet tier 1\nplace %d\ngeneration %d\ntoken %d\n" % (self.place, self.generation, self.token)
+        if self.is_claim:
+            fields += b"claim\n"
+        return fields + b"crc32 %08x\n" % zlib.crc32(fields)
 
 
 def decode_stamp(data: bytes | None) -> Stamp | None:
     """Return None for a stamp that is missing or damaged. The next confirmation replaces it."""
-    found = _STAMP.fullmatch(data or b"")
-    return Stamp(int(found[1]), int(found[2]), int(found[3]), bool(found[4])) if found else None
+    found = _STAMP.match(data or b"")
+    if found is None:
+        return None
+    stamp = Stamp(int(found[1]), int(found[2]), int(found[3]), bool(found[4]))
+    return stamp if stamp.encode() == data else None
 
 
 def name_folder(owner_id: int) -> str:
@@ -51,6 +58,12 @@ def name_folder(owner_id: int) -> str:
 
 def name_stamp(owner_id: int) -> str:
     return f"{name_folder(owner_id)}/stamp"
+
+
+def parse_group(name: str) -> int | None:
+    """Return the group of an object, or of a folder below that of an owner."""
+    text = name.partition("/")[2].partition("/")[0]
+    return int(text) if text.isascii() and text.isdecimal() else None
 
 
 def find_confirmed_id(owner: TierOwner, *, node_id: int, incarnation: int) -> int:

@@ -11,7 +11,7 @@ import trio
 
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.tiers.cache import PartCache
-from natsfleet.jetstream_node.tiers.collector import Collector, count_deletions, is_of_deleted_stream
+from natsfleet.jetstream_node.tiers.collector import Collector
 from natsfleet.jetstream_node.tiers.devices import NodeDisk, ObjectStore
 from natsfleet.jetstream_node.tiers.mover import ObjectMover
 from natsfleet.jetstream_node.tiers.reporter import TierReporter
@@ -128,9 +128,7 @@ class TierService:
             await wait_for_tick(DISK_RETRY_S)
 
     async def _keep_caches(self) -> None:
-        """Drop what deleted streams have cached, and everything if the streams need the space."""
-        machine = self._core.meta.machine
-        seen_deletions = count_deletions(machine)
+        """Empty the caches if the streams need the space."""
         while True:
             await wait_for_tick(TICK_S)
             caches = [tier.cache for tier in self._tiers.values()]
@@ -138,13 +136,9 @@ class TierService:
             if any(cache.used_bytes for cache in caches):
                 with suppress(OSError):
                     is_full = await self._disk.is_nearly_full()
-            has_deletions = seen_deletions != count_deletions(machine)
-            seen_deletions = count_deletions(machine)
             for cache in caches:
                 if is_full:
                     cache.forget_each(lambda name: True)
-                elif has_deletions:
-                    cache.forget_each(lambda name: is_of_deleted_stream(machine, name))
                 await cache.trim()
 
     # The streams.

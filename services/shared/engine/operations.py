@@ -477,13 +477,14 @@ class SetTiers(Operation[None], frozen=True):
     """How long a retired object stays for the readers of replicas that lag. A secure delete does not wait."""
 
 
-ObjectAction: TypeAlias = Literal["put", "get", "delete", "forget"]
+ObjectAction: TypeAlias = Literal["put", "get", "delete", "forget", "forget_stream"]
 """What to do with an object.
 
 - `put`: Store `data` durably. No name is stored twice.
 - `get`: Read `length` bytes from `offset`.
 - `delete`: Delete it. That succeeds also if it does not exist.
 - `forget`: Drop its ranges from the cache, also those of gets in progress. This request is not finished.
+- `forget_stream`: Like `Forget`, for all objects of the group in all tiers.
 """
 
 

@@ -13,6 +13,8 @@ pub enum ObjectAction {
     Delete,
     /// Drop its ranges from the cache, also those of gets in progress. This request is not finished.
     Forget,
+    /// Like `Forget`, for all objects of the group in all tiers.
+    ForgetStream,
 }
 
 /// A request to a tier, which `FinishObjectRequest` answers. The engine repeats what fails.
@@ -42,6 +44,21 @@ impl ObjectRequest {
             account,
             tier: object.tier.to_string(),
             name: object.name(),
+            offset: 0,
+            length: 0,
+            data: Vec::new(),
+            skips_cache: false,
+        }
+    }
+
+    pub(crate) fn forget_stream(group: u32) -> Self {
+        Self {
+            id: 0,
+            action: ObjectAction::ForgetStream,
+            group,
+            account: 0,
+            tier: String::new(),
+            name: String::new(),
             offset: 0,
             length: 0,
             data: Vec::new(),

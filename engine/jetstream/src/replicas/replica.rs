@@ -311,6 +311,7 @@ impl Replica {
 
     /// Replaces the stream with one opened from a snapshot.
     pub(crate) fn install_snapshot(&mut self, stream: Stream<StreamFiles>) {
+        stream.store().continue_work_of(self.stream.store());
         drop_later(std::mem::replace(&mut self.stream, stream));
         (self.entry, self.logged_bytes, self.replay_work) = (None, 0, 0);
     }

@@ -115,6 +115,7 @@ impl StreamWorker {
             Operation::RemoveStream { group } => {
                 self.direct_gets.remove(&mut self.replicas, group);
                 self.cancel_conversion(group);
+                self.tiers.forget_stream(group);
                 self.lifecycle.remove(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, request_id);
                 self.checkpoints.reclaim_soon();
                 self.scrubber.restart(&self.replicas, group);
@@ -227,8 +228,12 @@ impl StreamWorker {
                 detached.ok_or(ErrorCode::StreamNotFound)?
             }
             Operation::FindOrphans { group, names } => {
-                let stream = self.replicas.get(group).ok_or(ErrorCode::StreamNotFound)?.stream();
-                return reply(OperationReply::FindOrphans(stream.find_orphans(self.tiers.owner(), names)));
+                let owner = self.tiers.owner();
+                let orphans = self.replicas.update(group, |stream, effects| {
+                    stream.skip_lost_uploads(owner, &names, effects);
+                    stream.find_orphans(owner, names)
+                });
+                return reply(OperationReply::FindOrphans(orphans.ok_or(ErrorCode::StreamNotFound)?));
             }
             Operation::ListObjects { group } => {
                 let stream = self.replicas.get(group).ok_or(ErrorCode::StreamNotFound)?.stream();

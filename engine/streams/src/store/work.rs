@@ -84,6 +84,11 @@ impl<B: BlockStorage> Store<B> {
         self.work.0.get()
     }
 
+    /// Continues the count of a store that this one replaces. Opening it was no work of a step.
+    pub fn continue_work_of(&self, replaced: &Self) {
+        self.work.0.set(replaced.work());
+    }
+
     /// Counts work that a caller has done for the store's messages.
     #[inline]
     pub(crate) fn add_work(&self, work: u64) {

@@ -25,6 +25,7 @@ pub(super) struct Tiering {
     /// The store's uploaded sequence at the last step.
     uploaded_seq: u64,
     has_news: bool,
+    has_stepped: bool,
 }
 
 impl Tiering {
@@ -70,7 +71,8 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Does a bounded amount of the work that concerns the tier.
     pub fn step_tier(&mut self, ctx: &TierContext, now_ns: i64, out: &mut Effects) -> TierStep {
-        let mut step = TierStep::default();
+        let mut step = TierStep { is_first: !self.tiering.has_stepped, ..TierStep::default() };
+        self.tiering.has_stepped = true;
         self.tiering.has_news = false;
         self.tiering.owner = ctx.settings.owner;
         if let Some(due_ns) = self.resume_parked_reads(now_ns, out) {
@@ -135,6 +137,11 @@ impl<B: BlockStorage> Stream<B> {
         self.tiering.mover.get_or_insert_default().step(self.contents.store_mut(), &mut turn);
     }
 
+    /// Returns whether the stream still waits for a [`Transfer::Get`]. If not, no cache may keep its result.
+    pub fn awaits_fetch(&self, fetch: &Fetch) -> bool {
+        self.store().tier().is_some_and(|tier| tier.chunks.awaits(fetch))
+    }
+
     /// Takes the result of a [`Transfer::Get`]. Call [`Stream::on_loaded`] afterwards.
     pub fn on_fetched(&mut self, fetch: &Fetch, result: Result<Chunk, FetchError>, now_ns: i64) {
         self.store_mut().on_fetched(fetch, result, now_ns);
@@ -195,6 +202,19 @@ impl<B: BlockStorage> Stream<B> {
     pub fn find_orphans(&self, owner: u64, names: Vec<String>) -> Vec<String> {
         let Some(tier) = self.store().tier() else { return Vec::new() };
         tier.catalog.find_orphans(owner, self.setup().group, names)
+    }
+
+    /// Has the leader skip the serials of those `names` whose `Begin` it lacks, so that they become orphans.
+    ///
+    /// The stream has then lost the end of its log, or this leader is deposed and its record will not be committed.
+    pub fn skip_lost_uploads(&self, owner: u64, names: &[String], out: &mut Effects) {
+        if !self.env.is_leader() || !self.format().has(Rule::TIERS) {
+            return;
+        }
+        let next_serial = self.store().tier().map_or(0, |tier| tier.catalog.next_serial());
+        if let Some(record) = TierRecord::skip_past(names, owner, self.setup().group, next_serial) {
+            propose(&record, out);
+        }
     }
 
     /// Lists the objects that the stream reads from.

@@ -92,6 +92,8 @@ pub struct TierStep {
     pub wants_rewrite: bool,
     /// The stream waits for its checkpoints.
     pub wants_checkpoints: bool,
+    /// The stream may have replaced another copy, and does not know which objects caches must forget since then.
+    pub is_first: bool,
 }
 
 impl TierStep {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::upload::Ending;
 use super::{Backoff, Turn};
-use crate::api::{KeepLocal, TierView};
+use crate::api::{KeepLocal, TierView, CLOCK_STEP_NS};
 use crate::store::{AddedObject, BlockStorage, Catalog, ObjectId, Store, TimeSearch, LOAD_TIMEOUT_NS};
 
 /// A changing stream is examined at an interval in this range, which follows the upload delay.
@@ -31,6 +31,13 @@ struct Seen {
     encrypts: bool,
 }
 
+/// The messages up to `last_seq` were in the stream at `since_ns`, so they are at least that old whatever their timestamps.
+#[derive(Debug, Clone, Copy)]
+struct Sighting {
+    last_seq: u64,
+    since_ns: i64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Planner {
     seen: Seen,
@@ -45,6 +52,8 @@ pub(super) struct Planner {
     /// Since when some message has been past `keep_local`, and since when its upload has been due.
     waiting_since_ns: Option<i64>,
     due_since_ns: Option<i64>,
+    /// Set while the next message to upload has a timestamp in the future.
+    sighting: Option<Sighting>,
     lag_bytes: u64,
     lag_ns: i64,
     is_account_full: bool,
@@ -184,7 +193,7 @@ impl Planner {
         let oldest_seq = store.next_from(first_seq).filter(|_| turn.tier.is_some());
         let mut seqs = None;
         if let Some(oldest_seq) = oldest_seq {
-            let Some(last_seq) = find_last_to_upload(store, turn.keep_local, turn.ageing_ns) else {
+            let Some(last_seq) = self.find_last_to_upload(store, oldest_seq, turn) else {
                 self.next_ns = turn.now_ns + LOAD_TIMEOUT_NS;
                 turn.step.wake_at(self.next_ns);
                 return None;
@@ -206,6 +215,61 @@ impl Planner {
         self.lag_ns = turn.now_ns - *self.due_since_ns.get_or_insert(turn.now_ns);
         self.is_account_full = turn.ctx.is_account_full;
         Some(Choice { tier: tier.into(), first_seq, last_seq: cut.last_seq })
+    }
+
+    /// Returns the last sequence that is past `keep_local`, or `None` while a message is being loaded or is unreadable.
+    /// `oldest_seq` is the first message that is not uploaded.
+    fn find_last_to_upload(
+        &mut self,
+        store: &mut Store<impl BlockStorage>,
+        oldest_seq: u64,
+        turn: &Turn<'_>,
+    ) -> Option<u64> {
+        let last_seq = store.totals().last_seq;
+        let age_ns = match turn.keep_local {
+            KeepLocal { bytes: Some(bytes), .. } => return Some(store.seq_before_newest(bytes)),
+            KeepLocal { age_ns: Some(age_ns @ 1..), .. } => age_ns,
+            _ => return Some(last_seq),
+        };
+        let time_ns = turn.ageing_ns.saturating_sub(age_ns);
+        // The first message that is not uploaded mostly decides, and saves the search.
+        store.await_message_aside(oldest_seq).ok()?;
+        let oldest_ns = store.time_of(oldest_seq).ok()??;
+        if oldest_ns > turn.ageing_ns.saturating_add(CLOCK_STEP_NS) {
+            return Some(self.find_aged_among_future(store, oldest_seq, age_ns, turn));
+        }
+        self.sighting = None;
+        if oldest_ns >= time_ns {
+            return Some(store.uploaded_seq());
+        }
+        let first_kept = store.run_aside(|store, step| TimeSearch::default().advance(store, time_ns, step)).ok()?;
+        Some(first_kept.map_or(last_seq, |seq| seq - 1).max(oldest_seq))
+    }
+
+    /// Returns the last sequence that is known to have the age, although `oldest_seq` has a timestamp in the future.
+    ///
+    /// A message is at least as old as any later one, and as the time for which this leader has seen it.
+    fn find_aged_among_future(
+        &mut self,
+        store: &Store<impl BlockStorage>,
+        oldest_seq: u64,
+        age_ns: i64,
+        turn: &Turn<'_>,
+    ) -> u64 {
+        let totals = store.totals();
+        let time_ns = turn.ageing_ns.saturating_sub(age_ns);
+        if totals.last_time_ns < time_ns {
+            return totals.last_seq;
+        }
+        self.sighting.take_if(|sighting| !(oldest_seq..=totals.last_seq).contains(&sighting.last_seq));
+        let sighting = self.sighting.get_or_insert(Sighting { last_seq: totals.last_seq, since_ns: turn.now_ns });
+        if turn.now_ns - sighting.since_ns >= age_ns {
+            return sighting.last_seq;
+        }
+        match store.find_block_begun_by(oldest_seq, turn.ageing_ns) {
+            Some((first_seq, begun_ns)) if begun_ns < time_ns => first_seq - 1,
+            _ => store.uploaded_seq(),
+        }
     }
 
     fn forget_lag(&mut self) {
@@ -258,26 +322,6 @@ impl Planner {
             self.unreviewed -= 1;
         }
         None
-    }
-}
-
-/// Returns the last sequence that is past `keep_local`, or `None` while a message is being loaded or is unreadable.
-fn find_last_to_upload(store: &mut Store<impl BlockStorage>, keep_local: KeepLocal, ageing_ns: i64) -> Option<u64> {
-    let last_seq = store.totals().last_seq;
-    match keep_local {
-        KeepLocal { bytes: Some(bytes), .. } => Some(store.seq_before_newest(bytes)),
-        KeepLocal { age_ns: Some(age_ns @ 1..), .. } => {
-            let time_ns = ageing_ns.saturating_sub(age_ns);
-            // The first message that is not uploaded mostly decides, and saves the search.
-            let oldest_seq = store.next_from(store.uploaded_seq() + 1)?;
-            store.await_message_aside(oldest_seq).ok()?;
-            if store.time_of(oldest_seq).ok()?? >= time_ns {
-                return Some(store.uploaded_seq());
-            }
-            let first_kept = store.run_aside(|store, step| TimeSearch::default().advance(store, time_ns, step)).ok()?;
-            Some(first_kept.map_or(last_seq, |seq| seq - 1).max(oldest_seq))
-        }
-        _ => Some(last_seq),
     }
 }
 

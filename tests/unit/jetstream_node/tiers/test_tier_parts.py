@@ -37,6 +37,14 @@ def test_a_copy_has_no_original_store_or_finds_a_later_stamp():
     assert ownership.decode_stamp(b"natsfleet tier 1\n") is None
 
 
+def test_stamp_with_a_flipped_bit_is_not_taken_for_that_of_another_cluster():
+    intact = Stamp(1, OWNER.generation, OWNER.token).encode()
+    for at, bit in itertools.product(range(len(intact)), range(8)):
+        damaged = bytearray(intact)
+        damaged[at] ^= 1 << bit
+        assert ownership.decode_stamp(bytes(damaged)) is None
+
+
 def test_owner_changes_one_generation_at_a_time_and_outlives_a_snapshot():
     machine, restored = MetaStateMachine(), MetaStateMachine()
     first = ownership.replace_owner(TierOwner(), OWNER.nodes, token=7)

@@ -50,6 +50,8 @@ pub(crate) struct Tiers {
     active: BTreeSet<u32>,
     /// The streams that have chunks in memory.
     reading: BTreeSet<u32>,
+    /// The streams of which the control plane may have cached something.
+    cached: BTreeSet<u32>,
     /// In the order in which they have asked. The first ones of each tier may upload.
     uploaders: Vec<Uploader>,
     requests: Requests,
@@ -66,6 +68,7 @@ impl Tiers {
             full_accounts: BTreeSet::new(),
             active: BTreeSet::new(),
             reading: BTreeSet::new(),
+            cached: BTreeSet::new(),
             uploaders: Vec::new(),
             requests: Requests::new(events),
             dirs,
@@ -99,6 +102,13 @@ impl Tiers {
     pub(crate) fn finish_request(&mut self, id: u64, answer: Answer) {
         self.requests.finish(id, answer);
         self.signals.raise(Event::Answered(id));
+    }
+
+    /// Empties the control plane's cache of a replica that is removed or replaced, and so misses some secure deletes.
+    pub(crate) fn forget_stream(&mut self, group: u32) {
+        if self.cached.remove(&group) {
+            self.request(ObjectRequest::forget_stream(group));
+        }
     }
 
     /// Queues a request and returns its ID, unless nobody would answer it.
@@ -153,6 +163,9 @@ impl Tiers {
         let now_ns = replicas.now().timer_ns;
         let step =
             replicas.update(group, |stream, effects| stream.step_tier(&ctx, now_ns, effects)).unwrap_or_default();
+        if step.is_first {
+            self.forget_stream(group);
+        }
         self.note_upload(group, step.uploads_to.as_deref());
         if step.has_chunks {
             self.reading.insert(group);

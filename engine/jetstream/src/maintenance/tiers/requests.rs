@@ -43,7 +43,7 @@ fn running_max(action: ObjectAction) -> usize {
     match action {
         ObjectAction::Get => GETS_MAX,
         ObjectAction::Delete => DELETES_MAX,
-        ObjectAction::Put | ObjectAction::Forget => usize::MAX,
+        ObjectAction::Put | ObjectAction::Forget | ObjectAction::ForgetStream => usize::MAX,
     }
 }
 
@@ -72,7 +72,7 @@ impl Requests {
         for (key, lane) in &mut self.lanes {
             while lane.running < running_max(key.1) {
                 let Some(request) = lane.waiting.pop_front() else { break };
-                if request.action != ObjectAction::Forget {
+                if !matches!(request.action, ObjectAction::Forget | ObjectAction::ForgetStream) {
                     lane.running += 1;
                     self.running.insert(request.id, key.clone());
                 }

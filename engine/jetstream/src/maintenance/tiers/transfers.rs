@@ -36,6 +36,7 @@ pub(super) async fn run(job: Job<impl HasPart<Tiers>>, client: Client, transfer:
         }
         Transfer::Get(fetch) => {
             let result = get(&job, client, &fetch).await;
+            forget_unless_awaited(&job, client, &fetch);
             report(&job, client, |stream, now_ns| stream.on_fetched(&fetch, result, now_ns));
             job.with_part(|tiers, _, _| tiers.signals.raise(Event::Io(client.group)));
         }
@@ -47,6 +48,16 @@ pub(super) async fn run(job: Job<impl HasPart<Tiers>>, client: Client, transfer:
             job.with_part(|tiers, _, _| tiers.request(client.request(ObjectAction::Forget, &id)));
         }
     }
+}
+
+/// A get that has waited for its turn can reach the control plane after the request to forget its object.
+fn forget_unless_awaited(job: &Job<impl HasPart<Tiers>>, client: Client, fetch: &Fetch) {
+    job.with_part(|tiers, _, replicas| {
+        let is_awaited = replicas.get(client.group).is_some_and(|replica| replica.stream().awaits_fetch(fetch));
+        if !is_awaited {
+            tiers.request(client.request(ObjectAction::Forget, &fetch.place.object));
+        }
+    });
 }
 
 /// The stream may have been replaced meanwhile, and then ignores the result.
@@ -84,6 +95,7 @@ async fn put(job: &Job<impl HasPart<Tiers>>, client: Client, draft: ObjectDraft)
 }
 
 async fn get(job: &Job<impl HasPart<Tiers>>, client: Client, fetch: &Fetch) -> Result<Chunk, FetchError> {
+    job.with_part(|tiers, _, _| tiers.cached.insert(client.group));
     let stored = match ask(job, ObjectRequest::for_fetch(client.group, client.account, fetch)).await {
         Answer { is_missing: true, .. } => return Err(FetchError::Missing),
         Answer { result, .. } => result.map_err(FetchError::Unavailable)?,

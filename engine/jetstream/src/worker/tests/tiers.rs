@@ -57,7 +57,7 @@ impl TieredCluster {
             ObjectAction::Put => assert!(self.bucket.insert(name, request.data).is_none()),
             ObjectAction::Get => data = self.bucket[&name][offset as usize..][..length as usize].to_vec(),
             ObjectAction::Delete => drop(self.bucket.remove(&name)),
-            ObjectAction::Forget => return,
+            ObjectAction::Forget | ObjectAction::ForgetStream => return,
         }
         let finish = Operation::FinishObjectRequest { id, data, error: String::new(), is_missing: false };
         self.cluster.worker(node).submit(finish, 0);

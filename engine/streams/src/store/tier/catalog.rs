@@ -22,6 +22,8 @@ pub(crate) enum TierRecord {
     Deleted(Vec<u64>),
     /// Every replica has had all messages locally since tiering was turned off for this time.
     Detach { recalls: u64 },
+    /// No upload gets a serial below this one any more, because entries that were lost have used those.
+    Skip { next_serial: u64 },
 }
 
 const BEGIN: u8 = 1;
@@ -29,6 +31,10 @@ const ADD: u8 = 2;
 const RETIRE: u8 = 3;
 const DELETED: u8 = 4;
 const DETACH: u8 = 5;
+const SKIP: u8 = 6;
+
+/// No stream begins so many uploads, so a name with a higher serial is not that of a lost one.
+const SERIAL_MAX: u64 = 999_999_999_999;
 
 fn write_serials(kind: u8, serials: &[u64], out: &mut Writer<'_>) {
     out.u8(kind);
@@ -56,7 +62,19 @@ impl TierRecord {
                 out.u8(DETACH);
                 out.u64(*recalls);
             }
+            Self::Skip { next_serial } => {
+                out.u8(SKIP);
+                out.u64(*next_serial);
+            }
         }
+    }
+
+    /// Returns the record that makes orphans of the objects of `owner` in `names` whose serials are `next_serial` or higher.
+    pub(crate) fn skip_past(names: &[String], owner: u64, group: u32, next_serial: u64) -> Option<Self> {
+        let ids = names.iter().filter_map(|name| ObjectId::parse(name));
+        let serials = ids.filter(|id| id.owner == owner && id.group == group).map(|id| id.serial);
+        let highest = serials.filter(|serial| (next_serial..=SERIAL_MAX).contains(serial)).max()?;
+        Some(Self::Skip { next_serial: highest + 1 })
     }
 
     pub(crate) fn read(mut rest: Reader<'_>) -> Option<Self> {
@@ -66,6 +84,7 @@ impl TierRecord {
             RETIRE => Self::Retire(std::iter::from_fn(|| rest.u64()).collect()),
             DELETED => Self::Deleted(std::iter::from_fn(|| rest.u64()).collect()),
             DETACH => Self::Detach { recalls: rest.u64()? },
+            SKIP => Self::Skip { next_serial: rest.u64()? },
             _ => return None,
         })
     }
@@ -183,6 +202,7 @@ impl Catalog {
                     self.retire_all();
                 }
             }
+            TierRecord::Skip { next_serial } => self.next_serial = self.next_serial.max(next_serial),
         }
     }
 

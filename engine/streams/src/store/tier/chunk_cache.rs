@@ -65,6 +65,10 @@ struct Entry {
 }
 
 impl Entry {
+    fn awaits(&self, fetch: &Fetch) -> bool {
+        self.fetch.place == fetch.place && matches!(self.stage, Stage::Fetching)
+    }
+
     fn memory_bytes(&self) -> usize {
         match &self.stage {
             Stage::Loaded(chunk) => chunk.memory_bytes(),
@@ -208,11 +212,13 @@ impl ChunkCache {
         }
     }
 
+    pub(crate) fn awaits(&self, fetch: &Fetch) -> bool {
+        self.entries.iter().any(|entry| entry.awaits(fetch))
+    }
+
     /// Takes the result of a fetch.
     pub(super) fn on_fetched(&mut self, fetch: &Fetch, result: Result<Chunk, FetchError>, now_ns: i64) {
-        let is_awaiting =
-            |entry: &&mut Entry| entry.fetch.place == fetch.place && matches!(entry.stage, Stage::Fetching);
-        let Some(entry) = self.entries.iter_mut().find(is_awaiting) else { return };
+        let Some(entry) = self.entries.iter_mut().find(|entry| entry.awaits(fetch)) else { return };
         let object = &fetch.place.object;
         self.has_news = true;
         let error = match result {

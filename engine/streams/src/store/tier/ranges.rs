@@ -80,6 +80,18 @@ impl<B: BlockStorage> Store<B> {
         self.uploaded_seq()
     }
 
+    /// Returns the first sequence and the time of the first block after the message `seq` that was begun by `time_ns`.
+    pub(crate) fn find_block_begun_by(&self, seq: u64, time_ns: i64) -> Option<(u64, i64)> {
+        let from = self.segments.partition_point(|segment| segment.first <= seq);
+        for segment in self.segments.range(from..) {
+            self.add_work(1);
+            if segment.first_time_ns <= time_ns {
+                return Some((segment.first, segment.first_time_ns));
+            }
+        }
+        None
+    }
+
     /// Selects the first messages of a range for an object of up to about `bytes_max`. It ends with a block if it can, so
     /// that this can be freed.
     pub(crate) fn cut_object(&self, seqs: RangeInclusive<u64>, bytes_max: u64) -> Cut {
