@@ -13,6 +13,7 @@ from natsfleet.shared.client.jetstream import ApiError
 from natsfleet.shared.client.subscriptions import SlowReaderError
 from natsfleet.shared.client.user_client import DeniedError, LimitedError, RefusedError, TooLargeError
 from natsfleet.shared.operations import errors
+from natsfleet.shared.system.causes import is_unreadable
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.lines import printable
 
@@ -163,6 +164,8 @@ def to_problem(error: CommandError) -> Problem:
         return Problem(kind, str(error))
     if isinstance(error, ApiError) and error.rejection is not None:
         kind = _BY_ERR_CODE.get(error.err_code) or _BY_CODE.get(error.rejection.code, ProblemType.UNAVAILABLE)
+        if is_unreadable(error.err_code, error.rejection.description):
+            kind = ProblemType.UNAVAILABLE
         return Problem(kind, str(error), err_code=error.err_code)
     if isinstance(error, RequestError) and not error.may_have_arrived:
         return Problem(ProblemType.UNAVAILABLE, str(error))

@@ -24,7 +24,7 @@ from natsfleet.shared.engine.queries import StreamSurvey
 from natsfleet.shared.engine.stream_events import Notification
 from natsfleet.shared.process.ticks import wait_for_tick
 from natsfleet.shared.system import reports
-from natsfleet.shared.system.causes import Cause, find_error_cause
+from natsfleet.shared.system.causes import Cause, find_error_cause, is_unreadable
 from natsfleet.shared.system.harms import HarmCounts
 from natsfleet.shared.telemetry.boundary import Boundary
 from natsfleet.shared.telemetry.log import Logger
@@ -82,6 +82,8 @@ class Surveyor:
     def count_api_error(self, account: Account, error: ApiError, count: int) -> None:
         """Count refused API requests. The mistakes of clients are in the account's statistics already."""
         description = error.info.description
+        if is_unreadable(error.err_code, description):
+            return  # No publish was refused, and the disk or the tier has a problem of its own.
         if (cause := find_error_cause(error.err_code, description)) != "client_error":
             self.harms.add(cause, time.time(), account=account.name, count=count, detail=description)
 

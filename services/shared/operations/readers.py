@@ -37,6 +37,8 @@ _ASK_FOR_IDENTITY: Final = encode_headers({IDENTITY_HEADER: "unknown"})
 _INACTIVE_NS: Final = 30 * 10**9
 _REPLACEMENTS_MAX: Final = 3
 """How many consumers in a row may fail before their first complete pull."""
+_STALL_S_MAX: Final = 5.0
+"""How long a list waits for its next message."""
 _BEGAN_ANEW: Final = "it may have been created again or have lost its messages, so start anew"
 
 _MAY_NOT_ASK: Final = Notes[bool](lifetime_s=600, count_max=256)
@@ -204,6 +206,18 @@ class Reader:
         if info.state.last_seq < position:
             raise ConflictError(f"{stream} ends at {info.state.last_seq}, before {position}; {_BEGAN_ANEW}")
 
+    async def _count_remaining(self) -> int:
+        """Count the selected messages that have not been read. A pull also ends empty if the next one is unreadable.
+
+        A new consumer does the counting, because a reader needs no permission for the info of its own.
+        """
+        start: dict[str, object] = {"deliver_policy": self._selection.start}
+        if self.position is not None:
+            start = {"deliver_policy": "by_start_sequence", "opt_start_seq": self.position.seq + 1}
+        counter = await self._create(start)
+        self._delete(counter.name)
+        return counter.num_pending
+
     def delete_consumer(self) -> None:
         if self._consumer:
             self._delete(self._consumer)
@@ -247,7 +261,8 @@ class Reader:
                 messages.append(Read(delivery.message, self.position))
         if pulled.is_finished and is_whole:
             self._failures = 0
-            self.has_caught_up |= not pulled.deliveries and wait_s > 0
+            if not self.has_caught_up and not pulled.deliveries and wait_s > 0:
+                self.has_caught_up = not await self._count_remaining()
         else:
             self._failures = 0 if messages else self._failures + 1
             self.delete_consumer()
@@ -269,8 +284,12 @@ async def read_latest(client: UserClient, selection: Selection) -> list[StoredMe
     latest: dict[str, StoredMessage] = {}
     size = 0
     async with open_reader(client, selection) as reader:
+        progress_s = time.monotonic()
         while not reader.has_caught_up:
+            if time.monotonic() - progress_s > _STALL_S_MAX:
+                raise UnavailableError(f"{selection.stream} has messages that cannot be read now")
             for stored, _ in await reader.read(wait_s=1):
+                progress_s = time.monotonic()
                 latest[stored.subject] = stored
                 size += len(stored.subject) + len(stored.hdrs) + len(stored.data)
             if len(latest) > LISTED_MAX or size > LISTED_BYTES_MAX:

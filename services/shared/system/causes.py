@@ -5,6 +5,7 @@ See `docs/design/operations.md#problems`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Final, Literal, TypeAlias
 
@@ -128,7 +129,13 @@ BEING_PURGED: Final = "the account is being purged"
 """Part of the description of an error that has the code for a missing leader."""
 _SUBJECT_IS_FULL: Final = "maximum messages per subject exceeded"
 """Clients use `discard_new_per_subject` as a lock. The refusal of a stream that keeps unsent messages has a longer text."""
+_UNREADABLE: Final = re.compile(r"message \d+ (cannot be read|is damaged)")
 _ERROR_CAUSES: Final[Mapping[int, Cause]] = {code: cause for cause, codes in _ERROR_CODES.items() for code in codes}
+
+
+def is_unreadable(err_code: int, description: str) -> bool:
+    """Return whether a JetStream error is about reading a stored message. It has the code of a failed write."""
+    return err_code == ErrorCode.STORE_FAILED and _UNREADABLE.search(description) is not None
 
 
 def find_error_cause(err_code: int, description: str) -> Cause:

@@ -1,0 +1,39 @@
+"""What a client and an operator see during an outage of the tier."""
+
+import trio
+
+from tests.kit.console import problems, until_problem
+from tests.kit.http_api import ApiClient, problem_type
+from tests.kit.jetstream import jetstream_client
+from tests.operations.tiers.tiered import TIERED, start_node, wait_until_tiered
+
+HTTP_API = 'http_api { listen: "127.0.0.1:-1" }, '
+
+
+async def test_unreadable_messages_are_not_taken_for_absent_or_for_a_full_store(fleet, tmp_path):
+    cold = tmp_path / "cold"
+    cold.mkdir()
+    fleet.extend_config = lambda config: config.replace("tier_object_bytes", HTTP_API + "tier_object_bytes")
+    server = start_node(fleet, "n1", cold)
+    async with jetstream_client(server, "app") as js:
+        await js.create_stream("KV_B", subjects=["$KV.B.>"], max_msgs_per_subject=1, metadata=TIERED)
+        await js.publish("$KV.B.key", b"value")
+    await wait_until_tiered(server, "KV_B", 1)
+    cold.rename(tmp_path / "away")
+    fleet.restart("n1")
+    server = fleet["n1"]
+    await wait_until_tiered(server, "KV_B", 1)
+    responses = {}
+
+    def get(path):
+        with ApiClient(server) as api:
+            responses[path] = api.get(path)
+
+    async with trio.open_nursery() as nursery:
+        for path in "kv/B", "streams/KV_B/messages/1", "streams/KV_B/messages?start=all&wait=2":
+            nursery.start_soon(trio.to_thread.run_sync, get, path)
+    assert "caught-up" not in responses["streams/KV_B/messages?start=all&wait=2"].text
+    assert problem_type(responses["kv/B"]) == "503 unavailable"
+    assert problem_type(responses["streams/KV_B/messages/1"]) == "503 unavailable"
+    await until_problem(server, "TierDown")
+    assert "PublishesRefused" not in [problem["kind"] for problem in await problems(server)]
