@@ -73,11 +73,11 @@ async def fetch_pages(server: Server) -> dict[str, Any]:
 
 
 def _normalize(value: Any) -> None:
-    """Sort lists by stable keys, and drop `$SYS` and `_INBOX` subscriptions."""
+    """Sort lists by stable keys, and drop inboxes and the subscriptions with which servers talk to each other."""
     if isinstance(value, dict):
         for name, child in value.items():
             if name in ("subscriptions_list", "subscriptions_list_detail"):
-                child[:] = [row for row in child if not _subject(row).startswith(("$SYS.", "_INBOX."))]
+                child[:] = [row for row in child if not _subject(row).startswith(("$SYS.", "$NF.", "_INBOX."))]
             _normalize(child)
     elif isinstance(value, list):
         for entry in value:

@@ -9,7 +9,8 @@ from tests.simulator.machines import MACHINES
 from tests.simulator.scenarios import SimulatedCluster, simulated, simulated_cluster
 
 BCRYPT_S = 0.8
-SLOW_DISK_NS = 100_000_000
+SLOW_DISK_NS = 30_000_000
+"""A new node needs up to about 50 fsyncs before it votes, and a creation waits 3 s for that."""
 
 
 async def check_first_clients():
