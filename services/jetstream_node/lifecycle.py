@@ -23,7 +23,7 @@ from natsfleet.jetstream_node.rpc.coordinator import RpcCoordinator
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.storage.default_limit import FreeSpaceWatch
 from natsfleet.jetstream_node.storage.upkeep import UPKEEP_INTERVAL_S, FileUpkeep
-from natsfleet.jetstream_node.streams.accounts import limit_storage
+from natsfleet.jetstream_node.streams.accounts import limit_node_storage
 from natsfleet.jetstream_node.transport.tags import (
     ANNOUNCEMENT_TAG,
     BACKUP_TAG,
@@ -361,7 +361,7 @@ class JetStreamNode:
         memory_bytes, file_bytes = core.settings.memory_bytes, core.settings.file_bytes
         core.nodes.update_local(memory_bytes=memory_bytes, file_bytes=file_bytes)
         core.nodes.update_local(max_ha_assets=core.settings.options.limits.max_ha_assets)
-        core.store.operate_nowait(limit_storage(None, memory_bytes, file_bytes))
+        core.store.operate_nowait(limit_node_storage(core.settings))
         budget, is_configured = core.resources.memory_budget, core.settings.options.max_memory_bytes >= 0
         streams_bytes = None if is_configured else budget.streams
         core.store.operate_nowait(SetMemoryLimits(streams_bytes, budget.cache, budget.uncommitted, budget.indexes))

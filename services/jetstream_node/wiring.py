@@ -113,6 +113,8 @@ class Core(Struct, frozen=True, kw_only=True):
     transfers: LeaderTransfers
     swaps: Swaps
     usage: UsageExchange
+    assignment_listeners: list[Callable[[AssignmentChange], None]]
+    """For the parts that are loaded only on demand. Each is called after the registry has the change."""
 
 
 class Api(Struct, frozen=True, kw_only=True):
@@ -172,10 +174,14 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         qualified_acks=options.feature_flags.js_ack_fc_v2,
     )
 
+    assignment_listeners = list[Callable[[AssignmentChange], None]]()
+
     def on_change(change: AssignmentChange) -> None:
         registry.apply(change)
         reads.on_assignment_change(change)
         usage.on_assignment_change(change)
+        for listener in assignment_listeners:
+            listener(change)
         swaps.on_assignment_change(change)
         reconciler.on_assignment_change(change)
         if change.after is not None:
@@ -320,6 +326,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         surveyor=surveyor,
         disk_stalls=DiskStallWatch(store.stalled_s, meta.machine, nodes, leaders, reconciler, transfers, log),
         usage=usage,
+        assignment_listeners=assignment_listeners,
     )
 
 
@@ -357,7 +364,18 @@ def build_api(core: Core) -> Api:
     staged = StagedStreams(assigner, capacity, selector, settings)
     handlers = Handlers(
         StreamHandlers(
-            store, assigner, mover, core.rpc, core.info_builder, capacity, settings, staged, purger, core.meta
+            store,
+            assigner,
+            mover,
+            core.rpc,
+            core.info_builder,
+            capacity,
+            settings,
+            staged,
+            purger,
+            core.meta,
+            core.registry,
+            core.nodes,
         ),
         ConsumerHandlers(
             core.lifecycle,

@@ -73,6 +73,7 @@ class UsageExchange:
         self._account_id_of = account_id_of
         self._seq = 0
         self._led: dict[int, int] = {}
+        self._returning: Mapping[int, int] = {}
         self._reported: dict[int, int] = {}
         self._last_reports: dict[int, _Report] = {}
         self._resend = trio.Event()
@@ -108,8 +109,15 @@ class UsageExchange:
             elif self._led:
                 self._report({})
 
+    def set_returning(self, returning: Mapping[int, int]) -> None:
+        """Add to the reported sizes what the local replicas have yet to fetch from a tier that is off, by group."""
+        groups = self._returning.keys() | returning.keys()
+        self._returning = returning
+        if sizes := {group: self._led[group] for group in groups if group in self._led}:
+            self._report(sizes)
+
     def _report(self, sizes: Mapping[int, int], *, is_first: bool = False) -> None:
-        items = iter(sizes.items())
+        items = ((group, size + self._returning.get(group, 0)) for group, size in sizes.items())
         for start in range(0, len(sizes) or 1, STREAMS_PER_REPORT_MAX):
             self._seq += 1
             self._send(

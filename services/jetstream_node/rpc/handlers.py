@@ -94,8 +94,13 @@ class RpcHandlers:
     async def describe_tiers(self, groups: Sequence[int], *, node_id: int) -> messages.TierReplicas:
         views = await self._store.operate(TierStatuses())
         found = [group for group in groups if group in views]
-        sizes = {group: views[group].object_bytes for group in found}
-        return messages.TierReplicas(node_id, sizes, {group: views[group].recalled for group in found})
+        return messages.TierReplicas(
+            node_id,
+            object_bytes={group: views[group].object_bytes for group in found},
+            recalled={group: views[group].recalled for group in found},
+            local_bytes={group: views[group].local_bytes for group in found},
+            tiered_bytes={group: views[group].tiered_bytes for group in found},
+        )
 
     async def is_erased(self, erasure: messages.Erasure, *, is_host: bool) -> bool:
         """Return whether neither this node's replica, if it is a host, nor its WAL has the deleted messages."""

@@ -52,11 +52,13 @@ class LedTotals(Struct, frozen=True):
 
 
 class TierReplicas(Struct, frozen=True):
-    """Two fields of the `TierView` of a node's replicas, by group."""
+    """Some fields of the `TierView` of a node's replicas, by group."""
 
     node_id: int
     object_bytes: dict[int, int]
     recalled: dict[int, int]
+    local_bytes: dict[int, int]
+    tiered_bytes: dict[int, int]
 
 
 class DiskSpace(Struct, frozen=True):

@@ -48,11 +48,26 @@ def apply_account_limits(accounts: Iterable[Account], worker: StreamWorker) -> N
     """Pass the storage limits to the stream worker, which enforces them on each publish."""
     for account in accounts:
         if (limits := account.limits) is not None:
-            worker.operate(limit_storage(account.number, limits.max_memory_bytes, limits.max_file_bytes))
+            returning_bytes = sum(replicas * size for replicas, size in account.returning_bytes.items())
+            file_bytes = _lower_limit(limits.max_file_bytes, returning_bytes)
+            worker.operate(limit_storage(account.number, limits.max_memory_bytes, file_bytes))
             for tier in range(1, REPLICAS_MAX + 1):
                 allowed = account.limits_for(tier)
                 memory_bytes, file_bytes = (allowed.max_memory_bytes, allowed.max_file_bytes) if allowed else (0, 0)
+                file_bytes = _lower_limit(file_bytes, account.returning_bytes.get(tier, 0))
                 worker.operate(limit_storage(account.number, memory_bytes, file_bytes, tier=tier))
+
+
+def limit_node_storage(settings: NodeSettings) -> SetLimits:
+    """Build the operation that sets the node's own limits."""
+    return limit_storage(None, settings.memory_bytes, _lower_limit(settings.file_bytes, settings.returning_bytes))
+
+
+def _lower_limit(limit: int, reserved_bytes: int) -> int:
+    """A positive limit stays positive, because the worker reports the sizes only of accounts that have one."""
+    if limit <= 0:
+        return limit
+    return max(limit - reserved_bytes, 1)
 
 
 def limit_storage(account: int | None, memory_bytes: int, file_bytes: int, *, tier: int = 0) -> SetLimits:

@@ -163,6 +163,7 @@ class Account:
         "purged_below",
         "replacements",
         "requests",
+        "returning_bytes",
         "streams",
         "totals",
     )
@@ -183,6 +184,8 @@ class Account:
         """The `streams` that are staged under a temporary name, by the name that each will take."""
         self.purged_below = 0
         """While the account is being purged, the `streams` with a lower group ID await their deletion. Otherwise 0."""
+        self.returning_bytes: Mapping[int, int] = {}
+        """What its replicas on this node have yet to fetch from a tier that is off, by their stream's replica count."""
         self.totals = StreamTotals()
         self.pending: dict[str, StreamConfig] = {}
         self.pending_totals = StreamTotals()

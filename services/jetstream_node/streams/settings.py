@@ -39,6 +39,8 @@ class NodeSettings:
         self.metrics_objects_max = options.fleet.metrics_objects_max
         self.storage_tiers = {tier.name for tier in options.fleet.tiers}
         self.tier_object_bytes = options.fleet.tier_object_bytes
+        self.returning_bytes = 0
+        """What the node's replicas have yet to fetch from tiers that are off. Publishes must leave room for it."""
         self.find_store_format: Final = find_store_format
         self.name: Final = name
         self.directory: Final = directory

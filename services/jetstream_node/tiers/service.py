@@ -9,12 +9,14 @@ from typing import Final
 
 import trio
 
+from natsfleet.jetstream_node.meta.state_machine import AssignmentChange
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.tiers.cache import PartCache
 from natsfleet.jetstream_node.tiers.collector import Collector
 from natsfleet.jetstream_node.tiers.devices import NodeDisk, ObjectStore
 from natsfleet.jetstream_node.tiers.mover import ObjectMover
 from natsfleet.jetstream_node.tiers.reporter import TierReporter
+from natsfleet.jetstream_node.tiers.reservations import RecallReservations
 from natsfleet.jetstream_node.tiers.stamps import StampKeeper
 from natsfleet.jetstream_node.tiers.tier import Tier
 from natsfleet.jetstream_node.tiers.usage import TierUsage
@@ -64,6 +66,9 @@ class TierService:
         )
         self._usage = TierUsage(core.registry)
         self._reporter = TierReporter(self._tiers, core.registry, self._mover, self._stamps, self._usage, log)
+        self._views: Mapping[int, TierView] = {}
+        self._reservations = RecallReservations(core.registry, core.settings, core.resources.worker, core.usage)
+        core.assignment_listeners.append(self._on_assignment_change)
 
     def configure(self, options: FleetOptions) -> None:
         """Apply the options. Each tier is opened again, so that a reload also reads its credentials again."""
@@ -143,6 +148,13 @@ class TierService:
 
     # The streams.
 
+    def _on_assignment_change(self, change: AssignmentChange) -> None:
+        """Reserve or release the room before the change is answered."""
+        assignment = change.after or change.before
+        if assignment is not None and assignment.group in self._views:
+            self._reservations.update(self._views)
+            self._needs_review.set()
+
     async def _keep_reviewing(self) -> None:
         while True:
             self._needs_review = trio.Event()
@@ -156,6 +168,9 @@ class TierService:
         """Tell the engine who may upload, and end the tiering of the streams that have all their messages back."""
         core = self._core
         views = await core.store.poll(TierStatuses())
+        self._views = views
+        if self._reservations.update(views):
+            self._needs_review.set()  # What arrives until the next review counts twice.
         remote = self._usage.list_remote_groups(views)
         leaving = [group for group, view in views.items() if _is_leaving_tier(view)]
         reports = await core.rpc.fetch_tier_replicas([*remote, *leaving]) if remote or leaving else {}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -13,7 +12,7 @@ from natsfleet.jetstream_node.api.handlers.fragments import FragmentBuffers, dec
 from natsfleet.jetstream_node.api.handlers.rehearsal import Rehearsal
 from natsfleet.jetstream_node.api.handlers.request import Request
 from natsfleet.jetstream_node.api.handlers.responses import Empty
-from natsfleet.jetstream_node.api.meta_leader.room import NodeSpace
+from natsfleet.jetstream_node.api.meta_leader.room import NodeSpace, sum_node_spaces
 from natsfleet.jetstream_node.cluster.membership import Membership
 from natsfleet.jetstream_node.cluster.peer_selector import PeerSelector
 from natsfleet.jetstream_node.consumers.validation import normalize_restored
@@ -117,18 +116,11 @@ class PlanHandler:
 
     async def _measure(self, now_ns: int) -> _Measurement:
         usages = await self._rpc.call_leaders(list(self._registry.by_group), GetUsage())
-        disks, stored = await self._rpc.fetch_free_space(), defaultdict[int, Counter[str]](Counter)
-        for group, usage in usages.items():
-            if (assignment := self._machine.by_group.get(group)) is not None:
-                for host in assignment.hosts:
-                    stored[host][assignment.config.storage] += usage.bytes
-        nodes = {
-            each.node_id: NodeSpace(
-                {"memory": each.memory_bytes, "file": each.file_bytes}, stored[each.node_id], disks.get(each.node_id)
-            )
-            for each in self._nodes.online_nodes()
-        }
-        return _Measurement(now_ns, {group: usage.bytes for group, usage in usages.items()}, nodes)
+        free_bytes = await self._rpc.fetch_free_space()
+        sizes = {group: usage.bytes for group, usage in usages.items()}
+        assignments = self._machine.by_group
+        stored = [(assignments[group], size) for group, size in sizes.items() if group in assignments]
+        return _Measurement(now_ns, sizes, sum_node_spaces(self._nodes.online_nodes(), stored, free_bytes))
 
 
 def _check_size(size: int) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import astuple, replace
 
@@ -26,6 +26,7 @@ from natsfleet.jetstream_node.api.meta_leader.account_purge import AccountPurger
 from natsfleet.jetstream_node.api.meta_leader.assignment_lock import Mode
 from natsfleet.jetstream_node.api.meta_leader.assignments import Creation, StreamAssigner
 from natsfleet.jetstream_node.api.meta_leader.moves import StreamMover, changes_peers
+from natsfleet.jetstream_node.cluster.membership import Membership
 from natsfleet.jetstream_node.replicas.stream_info import InfoBuilder
 from natsfleet.jetstream_node.rpc import messages
 from natsfleet.jetstream_node.rpc.peer_rpc import ELECTION_RETRY_DELAYS_S, PeerRpc
@@ -38,7 +39,7 @@ from natsfleet.jetstream_node.storage.worker_client import WorkerClient
 from natsfleet.jetstream_node.streams import validation
 from natsfleet.jetstream_node.streams.capacity import Capacity
 from natsfleet.jetstream_node.streams.guarantees import refuse_new_sync_interval
-from natsfleet.jetstream_node.streams.registry import Account, Stream
+from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
 from natsfleet.jetstream_node.streams.settings import NodeSettings
 from natsfleet.jetstream_node.streams.sources import list_sources
 from natsfleet.jetstream_node.streams.staging import is_staged
@@ -46,6 +47,9 @@ from natsfleet.shared.engine import queries
 from natsfleet.shared.engine.operations import ConfirmLeadership, NodeTime
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.times import rfc3339
+
+if TYPE_CHECKING:
+    from natsfleet.jetstream_node.api.meta_leader.tier_recalls import RecallCheck
 
 NAMED_MISSING_MAX: Final = 10
 """The error of an incomplete listing names this many streams."""
@@ -83,7 +87,11 @@ class StreamHandlers:
         staged: StagedStreams,
         purger: AccountPurger,
         meta: MetaStore,
+        registry: Registry,
+        nodes: Membership,
     ) -> None:
+        self._registry = registry
+        self._nodes = nodes
         self._meta = meta
         self._purger = purger
         self._staged = staged
@@ -198,6 +206,7 @@ class StreamHandlers:
         """Replace a stream's configuration."""
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         account, is_prepared = request.account, False
+        recall: RecallCheck | None = None
         while True:
             async with self._assigner.account_locks[account.name].hold(), self._assigner.lock.hold():
                 if (staged := account.streams.get(request.args[0])) is not None and is_staged(staged.config):
@@ -206,8 +215,12 @@ class StreamHandlers:
                     config = self._validate_update(request, params)
                 stream = request.stream()
                 needs_sizes, limits = changes_peers(stream.config, config), _find_new_limits(stream, config)
-                if is_prepared or not (needs_sizes or limits):
+                leaves_tier = bool(stream.config.storage_tier) and not config.storage_tier
+                needs_recall = leaves_tier and recall is None
+                if not needs_recall and (is_prepared or not (needs_sizes or limits)):
                     move = await self._mover.plan_update(stream, config)
+                    if leaves_tier and recall is not None:
+                        recall.check(account, stream, config, peers=move.peers if move else stream.assignment.peers)
                     await self._assigner.update(account, stream, config, now=request.now, move=move)
                     break
             # Other nodes may not answer for seconds, so no lock is held meanwhile.
@@ -215,8 +228,17 @@ class StreamHandlers:
                 await self._mover.measure()
             if limits:
                 await self._check_consumer_limits(stream, limits)
+            if needs_recall:
+                recall = await self._measure_recall()
             is_prepared = True
         return await self._assigner.fetch_updated_info(stream, now=request.now)
+
+    async def _measure_recall(self) -> RecallCheck:
+        from natsfleet.jetstream_node.api.meta_leader.tier_recalls import RecallCheck  # Lazy import.
+
+        recall = RecallCheck(self._registry, self._nodes, self._rpc)
+        await recall.measure()
+        return recall
 
     def _validate_update(self, request: Request, params: bodies.StreamConfigRequest) -> StreamConfig:
         account = request.account

@@ -1,11 +1,13 @@
-"""Decides whether the messages of a restore fit into an account's limits and onto the nodes."""
+"""Decides whether the messages of a restore, or those that leave a tier, fit into an account's limits and onto the nodes."""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+from natsfleet.jetstream_node.meta.announcement import Announcement
+from natsfleet.jetstream_node.meta.state_machine import StreamAssignment
 from natsfleet.jetstream_node.schema.config import StreamConfig
 from natsfleet.jetstream_node.schema.errors import ApiError
 from natsfleet.jetstream_node.streams.registry import Account
@@ -27,6 +29,21 @@ class NodeSpace(NamedTuple):
 class _Quota(NamedTuple):
     tier: int | None
     storage: str
+
+
+def sum_node_spaces(
+    nodes: Iterable[Announcement], streams: Iterable[tuple[StreamAssignment, int]], free_bytes: Mapping[int, int]
+) -> dict[int, NodeSpace]:
+    """Return the space of each node by its ID. `streams` has the stored bytes of each stream."""
+    stored = defaultdict[int, Counter[str]](Counter)
+    for assignment, size in streams:
+        for host in assignment.hosts:
+            stored[host][assignment.config.storage] += size
+    spaces = dict[int, NodeSpace]()
+    for node in nodes:
+        limits = {"memory": node.memory_bytes, "file": node.file_bytes}
+        spaces[node.node_id] = NodeSpace(limits, stored[node.node_id], free_bytes.get(node.node_id))
+    return spaces
 
 
 def add_margin(limit: int) -> int:
