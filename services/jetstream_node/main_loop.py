@@ -63,7 +63,7 @@ from natsfleet.shared.process.ticks import wait_for_tick
 from natsfleet.shared.process.usage_reports import report_usage
 from natsfleet.shared.role_link.dialer import LinkDialer
 from natsfleet.shared.role_link.info import is_link
-from natsfleet.shared.system.reports import TierReport
+from natsfleet.shared.system.reports import TierReport, describe_missing_tier
 from natsfleet.shared.system.server_info import server_info
 from natsfleet.shared.telemetry.boundary import report_internal_error
 from natsfleet.shared.wire.internal_subjects import INTERNAL_ERRORS, LOAD_ACCOUNT, LONG_STEPS, META_GROUP, ROLE_USAGE
@@ -345,7 +345,9 @@ class JetStreamService:
         await self._tiers.run()
 
     def _report_tiers(self) -> TierReport:
-        return self._tiers.report() if self._tiers is not None else TierReport()
+        report = self._tiers.report() if self._tiers is not None else TierReport()
+        missing = self._core.surveyor.result.needed_tiers - {each.name for each in report.tiers}
+        return replace(report, tiers=[*report.tiers, *map(describe_missing_tier, sorted(missing))])
 
     # Supervisor commands.
 

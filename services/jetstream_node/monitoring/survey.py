@@ -19,7 +19,7 @@ from natsfleet.jetstream_node.streams.capacity import find_consumer_limit
 from natsfleet.jetstream_node.streams.registry import Account, Registry, Stream
 from natsfleet.jetstream_node.streams.settings import NodeSettings
 from natsfleet.shared.engine.native import ForwardingEngine
-from natsfleet.shared.engine.operations import ClockProblem, NearQuotas, Status, Survey
+from natsfleet.shared.engine.operations import ClockProblem, NearQuotas, Status, Survey, TierStatuses
 from natsfleet.shared.engine.queries import StreamSurvey
 from natsfleet.shared.engine.stream_events import Notification
 from natsfleet.shared.process.ticks import wait_for_tick
@@ -48,6 +48,7 @@ class SurveyResult(msgspec.Struct):
     near_limits: list[reports.LimitUse] = []
     waits: list[reports.ConsumerWait] = []
     clock: str = ""
+    needed_tiers: set[str] = set()
 
 
 class Surveyor:
@@ -111,6 +112,10 @@ class Surveyor:
     async def _survey(self) -> SurveyResult:
         result, request = SurveyResult(), Survey(group=0, after="", views=reports.FINDINGS_MAX)
         result.clock = await self._store.operate(ClockProblem())
+        if views := await self._store.operate(TierStatuses()):
+            from natsfleet.jetstream_node.monitoring.tier_needs import list_needed_tiers  # Lazy import.
+
+            result.needed_tiers = await list_needed_tiers(self._store, views)
         result.near_limits += [
             reports.LimitUse(each.usage.limit, each.usage.used, each.usage.max, self._name_account(each.account))
             for each in (await self._store.operate(NearQuotas()))[: reports.FINDINGS_MAX]

@@ -15,7 +15,14 @@ from natsfleet.jetstream_node.tiers.stamps import StampKeeper
 from natsfleet.jetstream_node.tiers.tier import Tier
 from natsfleet.jetstream_node.tiers.usage import TierUsage
 from natsfleet.shared.engine.queries import TierView
-from natsfleet.shared.system.reports import FINDINGS_MAX, StreamName, TieredStream, TierReport, TierStatus
+from natsfleet.shared.system.reports import (
+    FINDINGS_MAX,
+    StreamName,
+    TieredStream,
+    TierReport,
+    TierStatus,
+    describe_missing_tier,
+)
 from natsfleet.shared.telemetry.log import Logger
 
 
@@ -75,8 +82,7 @@ class TierReporter:
         statuses = [self._describe_tier(tier, stored[tier.name]) for tier in self._tiers.values()]
         for name, asked_s in self._mover.unknown_tiers.items():
             if name not in self._tiers and trio.current_time() - asked_s < MEMORY_S:
-                cause = "a stream needs the tier, and the node's configuration does not have it"
-                statuses.append(TierStatus(name=name, trouble="down", cause=cause))
+                statuses.append(describe_missing_tier(name))
         return TierReport(statuses, streams[:FINDINGS_MAX], self._usage.near_limits[:FINDINGS_MAX])
 
     def _describe_tier(self, tier: Tier, stored_bytes: int) -> TierStatus:

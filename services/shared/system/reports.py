@@ -547,6 +547,11 @@ class TierStatus(msgspec.Struct, frozen=True, kw_only=True):
     cache_misses: int = 0
 
 
+def describe_missing_tier(name: str) -> TierStatus:
+    cause = "a stream needs the tier, and the node's configuration does not have it"
+    return TierStatus(name=name, trouble="down", cause=cause)
+
+
 class TieredStream(msgspec.Struct, frozen=True, kw_only=True):
     """A replica of a stream with a tier. `tier` is empty while the stream leaves it."""
 

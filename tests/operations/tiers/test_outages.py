@@ -5,7 +5,7 @@ import trio
 from tests.kit.console import problems, until_problem
 from tests.kit.http_api import ApiClient, problem_type
 from tests.kit.jetstream import jetstream_client
-from tests.operations.tiers.tiered import TIERED, start_node, wait_until_tiered
+from tests.operations.tiers.tiered import TIERED, format_accounts, publish, start_node, wait_until_tiered
 
 HTTP_API = 'http_api { listen: "127.0.0.1:-1" }, '
 
@@ -37,3 +37,23 @@ async def test_unreadable_messages_are_not_taken_for_absent_or_for_a_full_store(
     assert problem_type(responses["streams/KV_B/messages/1"]) == "503 unavailable"
     await until_problem(server, "TierDown")
     assert "PublishesRefused" not in [problem["kind"] for problem in await problems(server)]
+
+
+async def test_node_reports_the_tiers_that_its_configuration_lacks(fleet, tmp_path):
+    cold = tmp_path / "cold"
+    cold.mkdir()
+    server = start_node(fleet, "n1", cold)
+    async with jetstream_client(server, "app") as js:
+        await js.create_stream("S", metadata=TIERED)
+        await publish(js, "S", 1, 5)
+    await wait_until_tiered(server, "S", 5)
+    fleet.kill("n1")
+    fleet.start("n1", format_accounts() + fleet.jetstream("n1"), monitoring=True)
+    server = fleet["n1"]
+    assert "the tier cold" in (await until_problem(server, "TierDown"))["title"]
+
+    # The stream no longer names the tier, but its messages are still there.
+    async with jetstream_client(server, "app") as js:
+        await js.api("STREAM.UPDATE.S", name="S", subjects=["S.>"])
+    fleet.restart("n1")
+    assert "the tier cold" in (await until_problem(fleet["n1"], "TierDown"))["title"]
