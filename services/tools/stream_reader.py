@@ -15,6 +15,7 @@ from natsfleet.shared.client.errors import CommandError
 from natsfleet.shared.client.jetstream import ApiError, JetStream, retry
 from natsfleet.shared.engine.native import SequenceSet
 from natsfleet.shared.engine.queries import LetterBackup, StreamState
+from natsfleet.shared.system.causes import TIER_UNREADABLE
 from natsfleet.shared.wire.go_json.fields import JsonObject
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 
@@ -118,6 +119,15 @@ class StreamReader:
                 yield b"".join(parts)
                 parts = []
 
+    async def _request(self, body: bytes) -> bytes:
+        """An outage of the stream's tier may end, so it gets the error code for which a request is repeated."""
+        try:
+            return await self._js.request(self._subject, body, is_binary=True)
+        except ApiError as error:
+            if error.rejection is not None and error.rejection.description.startswith(TIER_UNREADABLE):
+                raise ApiError(str(error), ErrorCode.UNAVAILABLE, rejection=error.rejection) from None
+            raise
+
     async def _fetch(self, request: ExportRequest) -> Page:
         js = self._js
         request = replace(request, created=self._created, capture=self._capture, max_payload=js.client.info.max_payload)
@@ -126,7 +136,7 @@ class StreamReader:
             data, token = bytearray(), 0
             while True:
                 body = msgspec.json.encode(replace(request, token=token, offset=len(data)))
-                response = await js.request(self._subject, body, is_binary=True)
+                response = await self._request(body)
                 self.received_bytes += len(response)
                 try:
                     piece = msgspec.msgpack.decode(response, type=Piece)

@@ -129,7 +129,9 @@ BEING_PURGED: Final = "the account is being purged"
 """Part of the description of an error that has the code for a missing leader."""
 _SUBJECT_IS_FULL: Final = "maximum messages per subject exceeded"
 """Clients use `discard_new_per_subject` as a lock. The refusal of a stream that keeps unsent messages has a longer text."""
-_UNREADABLE: Final = re.compile(r"message \d+ (cannot be read|is damaged)")
+TIER_UNREADABLE: Final = "the messages cannot be read from their tier"
+"""Begins the description of an export's error after which its client should ask again."""
+_UNREADABLE: Final = re.compile(rf"message \d+ (cannot be read|is damaged)|{TIER_UNREADABLE}")
 _ERROR_CAUSES: Final[Mapping[int, Cause]] = {code: cause for cause, codes in _ERROR_CODES.items() for code in codes}
 
 

@@ -1,10 +1,14 @@
 """What a client and an operator see during an outage of the tier."""
 
+import json
+
+import pytest
 import trio
 
 from tests.kit.console import problems, until_problem
 from tests.kit.http_api import ApiClient, problem_type
 from tests.kit.jetstream import jetstream_client
+from tests.operations.backup.commands import Commands
 from tests.operations.tiers.tiered import TIERED, format_accounts, publish, start_node, wait_until_tiered
 
 HTTP_API = 'http_api { listen: "127.0.0.1:-1" }, '
@@ -57,3 +61,30 @@ async def test_node_reports_the_tiers_that_its_configuration_lacks(fleet, tmp_pa
         await js.api("STREAM.UPDATE.S", name="S", subjects=["S.>"])
     fleet.restart("n1")
     assert "the tier cold" in (await until_problem(fleet["n1"], "TierDown"))["title"]
+
+
+async def start_without_objects(fleet, tmp_path):
+    """Return a node whose stream has five messages in a tier that is away."""
+    cold = tmp_path / "cold"
+    cold.mkdir()
+    server = start_node(fleet, "n1", cold)
+    async with jetstream_client(server, "app") as js:
+        await js.create_stream("S", metadata=TIERED)
+        await publish(js, "S", 1, 5)
+    await wait_until_tiered(server, "S", 5)
+    cold.rename(tmp_path / "away")
+    return server
+
+
+async def test_export_names_the_tier_before_its_client_times_out(fleet, tmp_path):
+    async with jetstream_client(await start_without_objects(fleet, tmp_path), "app") as js:
+        await js.send("$JS.API.STREAM.EXPORT.S", b'{"view": "messages", "first": 1, "last": 5}')
+        error = (await js.client.expect_message(9)).json()["error"]
+    assert error["err_code"] == 10077
+    assert 'the tier "cold"' in error["description"]
+
+
+@pytest.mark.long
+async def test_backup_fails_with_the_cause(fleet, tmp_path):
+    server = await start_without_objects(fleet, tmp_path)
+    assert 'the tier \\"cold\\"' in json.dumps(await Commands(tmp_path, server).run("backup", fails=True))

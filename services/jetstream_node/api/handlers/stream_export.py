@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import zlib
 from collections import defaultdict
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple, NoReturn
 
 import msgspec
 import trio
@@ -22,7 +22,8 @@ from natsfleet.jetstream_node.streams.registry import Stream
 from natsfleet.shared.backup.reader import BATCH_BYTES
 from natsfleet.shared.backup.requests import ExportRequest, Piece
 from natsfleet.shared.engine import queries
-from natsfleet.shared.engine.operations import Archive, ReleaseCapture
+from natsfleet.shared.engine.operations import Archive, ArchiveChunk, ReleaseCapture, TierStatuses
+from natsfleet.shared.system.causes import TIER_UNREADABLE
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.json_text import encode_json
 from natsfleet.shared.wire.untrusted_json import InvalidJsonError, decode_json
@@ -34,6 +35,8 @@ PIECE_OVERHEAD_BYTES: Final = 128
 HELD_MAX: Final = 16
 """The responses of one account that may be partly fetched. A further one displaces the oldest."""
 HELD_S: Final = 60.0
+TIER_WAIT_S: Final = 4.0
+"""How long a read waits for a tier. The worker would wait for longer than a client does."""
 
 
 class _Page(NamedTuple):
@@ -116,8 +119,34 @@ class ExportHandler:
 
     async def _read_messages(self, stream: Stream, params: ExportRequest, *, capture: int | None) -> _Page:
         read = Archive(stream.group, params.first, params.last, BATCH_BYTES, capture, params.passed_seq)
-        chunk = await self._store.operate(read)
+        chunk = await self._read_chunk(read)
         return _Page(chunk.data, chunk.next_seq)
+
+    async def _read_chunk(self, read: Archive) -> ArchiveChunk:
+        """Read for as long as the disk needs, but raise ApiError with the cause if the tier holds the read up."""
+        outcomes = list[ArchiveChunk | ApiError]()
+
+        async def finish_with(step: Callable[[Archive], Awaitable[ArchiveChunk]]) -> None:
+            try:
+                outcomes.append(await step(read))
+            except ApiError as error:
+                outcomes.append(error)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(finish_with, self._watch_tier)
+            await finish_with(self._store.operate)
+        if isinstance(outcomes[0], ApiError):
+            raise outcomes[0]
+        return outcomes[0]
+
+    async def _watch_tier(self, read: Archive) -> NoReturn:
+        while True:
+            await trio.sleep(TIER_WAIT_S)
+            view = (await self._store.operate(TierStatuses())).get(read.group)
+            if view is not None and read.first <= view.uploaded_seq:
+                cause = view.fetch_error or "it has not answered yet"
+                raise ApiError(ErrorCode.STORE_FAILED, f"{TIER_UNREADABLE}: {cause}")
 
     async def _list_sequences(self, stream: Stream, params: ExportRequest, *, capture: int | None) -> _Page:
         query = queries.Sequences(params.first, params.last, SEQUENCES_PER_PAGE, capture)
@@ -127,7 +156,7 @@ class ExportHandler:
         crc, next_seq = params.crc, params.first
         for _ in range(CHECKSUM_READS_MAX):
             read = Archive(stream.group, next_seq, params.last, CHECKSUM_READ_BYTES, capture=None, passed_seq=0)
-            chunk = await self._store.operate(read)
+            chunk = await self._read_chunk(read)
             crc, next_seq = zlib.crc32(chunk.data, crc), chunk.next_seq
             if not next_seq:
                 break
