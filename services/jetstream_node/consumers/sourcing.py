@@ -15,6 +15,7 @@ from natsfleet.jetstream_node.consumers.defaults import SECOND_NS
 from natsfleet.jetstream_node.schema.config import ConsumerConfig
 from natsfleet.jetstream_node.streams.registry import Stream
 from natsfleet.shared.wire.copy_requests import (
+    TIERED_KEY,
     CopyRequest,
     build_copy_metadata,
     replace_copy_metadata,
@@ -27,6 +28,8 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
     is_internal = config.direct
     if is_internal and config.sourcing and config.name:
         if stream.config.retention == "limits":
+            if stream.config.storage_tier:
+                config = replace(config, metadata={**config.metadata, TIERED_KEY: "1"})
             return replace(config, name=f"{config.name}-{token}")
         config = replace(
             config,

@@ -29,7 +29,7 @@ from natsfleet.shared.engine.documents import SourceJson
 from natsfleet.shared.engine.queries import SourceView
 from natsfleet.shared.net.jetstream import JetStreamApi, Reply
 from natsfleet.shared.wire.base62 import short_hash
-from natsfleet.shared.wire.copy_requests import PROBE_BODY, CopyRequest
+from natsfleet.shared.wire.copy_requests import PROBE_BODY, TIERED_KEY, CopyRequest
 from natsfleet.shared.wire.go_json.encoding import encode_struct
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from natsfleet.shared.wire.jetstream_values import ErrorInfo, Sequence
@@ -61,6 +61,8 @@ class OriginConsumer(Struct, frozen=True, kw_only=True):
     takes_acks: bool
     has_messages: bool
     heartbeat_s: float
+    is_tiered: bool = False
+    """The origin's older messages may be in a tier."""
     rebuilds: int = 0
     """That of the progress after which it starts."""
 
@@ -68,6 +70,7 @@ class OriginConsumer(Struct, frozen=True, kw_only=True):
 class _Config(Struct, frozen=True):
     ack_policy: str = ""
     idle_heartbeat: int = 0
+    metadata: dict[str, str] | None = None
 
 
 class _Delivered(Struct, frozen=True):
@@ -174,6 +177,10 @@ class OriginClient:
             return await self._create(progress, timeout_s)
         overlaps = self._may_be_durable
         consumer = await self._create(progress, timeout_s, start_ns=progress.message_time + int(not overlaps))
+        if overlaps and consumer.is_tiered and not consumer.takes_acks and consumer.after_seq < progress.seq:
+            # It would begin with a copied message, and so wait for the tier. Its origin has limits retention.
+            overlaps = False
+            consumer = await self._create(progress, timeout_s, start_ns=progress.message_time + 1)
         if consumer.takes_acks:
             return consumer
         if consumer.after_seq > progress.seq:
@@ -229,6 +236,7 @@ class OriginClient:
             identity=known_identity if self.is_mirror else response.identity or known_identity,
             after_seq=0 if delivered.consumer_seq else delivered.stream_seq,
             takes_acks=config.ack_policy == "flow_control",
+            is_tiered=TIERED_KEY in (config.metadata or {}),
             has_messages=bool(response.body.num_pending or delivered.consumer_seq),
             heartbeat_s=min(max(config.idle_heartbeat, SECOND_NS), FLOW_ACK_HEARTBEAT_MAX_NS) / SECOND_NS,
         )

@@ -23,6 +23,8 @@ _REMOVALS_KEY: Final = "_nats.fleet.removals"
 _FULL_KEY: Final = "_nats.fleet.full"
 POSITION_KEY: Final = "_nats.fleet.position"
 """Has the last sequence that a source in another domain has copied. A site answers with its own message there."""
+TIERED_KEY: Final = "_nats.fleet.tiered"
+"""The origin sets it in a consumer that is not durable if the stream's older messages may be in a tier."""
 _VALUE: Final = re.compile(r"[a-z0-9]{1,20}")
 _KEYS: Final = (_HISTORY_KEY, _REMOVALS_KEY, _FULL_KEY)
 _HEADER: Final = "Natsfleet-Copy"

@@ -9,7 +9,15 @@ from tests.kit.console import problems, until_problem
 from tests.kit.http_api import ApiClient, problem_type
 from tests.kit.jetstream import jetstream_client
 from tests.operations.backup.commands import Commands
-from tests.operations.tiers.tiered import TIERED, format_accounts, publish, start_node, wait_until_tiered
+from tests.operations.tiers.tiered import (
+    TIERED,
+    format_accounts,
+    get_payload,
+    make_payload,
+    publish,
+    start_node,
+    wait_until_tiered,
+)
 
 HTTP_API = 'http_api { listen: "127.0.0.1:-1" }, '
 
@@ -88,3 +96,25 @@ async def test_export_names_the_tier_before_its_client_times_out(fleet, tmp_path
 async def test_backup_fails_with_the_cause(fleet, tmp_path):
     server = await start_without_objects(fleet, tmp_path)
     assert 'the tier \\"cold\\"' in json.dumps(await Commands(tmp_path, server).run("backup", fails=True))
+
+
+async def test_copies_get_new_messages_while_their_last_one_is_unreadable(fleet, tmp_path):
+    cold = tmp_path / "cold"
+    cold.mkdir()
+    server = start_node(fleet, "n1", cold)
+    async with jetstream_client(server, "app") as js:
+        await js.create_stream("S", metadata=TIERED)
+        await js.api("STREAM.CREATE.MIRROR", name="MIRROR", mirror={"name": "S"})
+        await js.api("STREAM.CREATE.SOURCE", name="SOURCE", sources=[{"name": "S"}])
+        await publish(js, "S", 1, 5)
+        for copy in "MIRROR", "SOURCE":
+            await js.wait_for_messages(copy, 5)
+    await wait_until_tiered(server, "S", 5)
+    cold.rename(tmp_path / "away")
+    fleet.restart("n1")
+    await wait_until_tiered(fleet["n1"], "S", 5)
+    async with jetstream_client(fleet["n1"], "app") as js:
+        await publish(js, "S", 6, 7)
+        for copy in "MIRROR", "SOURCE":
+            await js.wait_for_messages(copy, 7, within_s=8)
+            assert await get_payload(js, copy, 6) == make_payload(6)
