@@ -190,5 +190,8 @@ def fill_in_text(text: str, site: str) -> str:
 
 
 def _fill_in(declaration: StreamDeclaration, site: str) -> StreamDeclaration:
-    fields = tuple(replace(each, json=fill_in_text(each.json.decode(), site).encode()) for each in declaration.fields)
-    return replace(declaration, name=declaration.name.replace(SITE_PLACEHOLDER, site), fields=fields)
+    fields = []
+    for field in declaration.fields:
+        text = fill_in_text(str(field.json, "utf-8"), site)
+        fields.append(replace(field, json=text.encode()))
+    return replace(declaration, name=declaration.name.replace(SITE_PLACEHOLDER, site), fields=tuple(fields))

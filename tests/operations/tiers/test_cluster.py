@@ -48,7 +48,9 @@ async def test_replicas_share_one_copy_until_the_tier_is_turned_off(fleet, tmp_p
     await cluster.start("n3", more=format_tier(cold))
     await cluster.wait_healthy()
     await cluster.wait_caught_up("S", via="n1")
-    assert not find_text(cluster.store("n3") / "jetstream/streams", b"message 000050")
+    # So short a log is still whole. The new replica replays it, and then frees the messages like the others.
+    streams = cluster.store("n3") / "jetstream/streams"
+    await eventually(lambda: not find_text(streams, b"message 000050"), within_s=WAIT_S)
     assert await read_metric(fleet["n3"], "tier_downloaded_bytes_total") == 0
     await cluster.transfer_leadership("S", to="n3", via="n1")
     async with cluster.client("n3") as js:
