@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 from typing import Final
 
@@ -94,6 +95,7 @@ class ConsumerHandlers:
         self._metadata = metadata
         self._settings = settings
         self._listings = Listings()
+        self._token_numbers = itertools.count()
 
     async def create(self, request: Request) -> WithHeaders:
         """Create or update a consumer. The subject may carry its name and filter subject."""
@@ -156,7 +158,10 @@ class ConsumerHandlers:
         if config.num_replicas > 1 and (self._settings.standalone or config.direct):
             raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
         account, stream = request.account, request.stream()
-        token = short_hash(f"{stream.name} {request.now_ns}") if config.direct or not config.name else ""
+        token = ""
+        if config.direct or not config.name:
+            # Two requests can have the same time, and must not share a consumer.
+            token = short_hash(f"{stream.name} {request.now_ns} {next(self._token_numbers)}")
         if config.direct or config.sourcing:
             check_identity(stream, config, request.headers)
             config = sourcing.adapt_config(config, stream=stream, token=token)
