@@ -151,7 +151,9 @@ impl<B: BlockStorage> Stream<B> {
     /// a mirror or a restore bring their sequences with them, and a mirror copies the missing ones again.
     fn skip_sequences(&mut self, count: u64) {
         if self.skip_lost(count) {
-            self.replay.outcomes.iter_mut().for_each(|outcome| outcome.last_seq += count);
+            for outcome in &mut self.replay.outcomes {
+                outcome.last_seq += count;
+            }
         }
     }
 
