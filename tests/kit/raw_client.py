@@ -157,6 +157,16 @@ class RawClient:
         """Return the next item, which must be MSG or HMSG."""
         return parse_message(await self.next_item(within_s=within_s))
 
+    async def count_until(self, subject: str) -> int:
+        """Return the number of messages before the next one on `subject`.
+
+        A PONG cannot end the count, because it may overtake the messages of a publisher on another router.
+        """
+        count = 0
+        while (await self.expect_message()).subject != subject:
+            count += 1
+        return count
+
     async def read_initial_info(self) -> None:
         """Read the first INFO of a new connection."""
         item = await self.next_item()

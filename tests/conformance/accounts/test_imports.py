@@ -75,16 +75,11 @@ async def test_queue_group_spans_stream_import(
     other = await connect_as(login, shared_server(CHAIN), "e")
     await importer.subscribe("l.work", queue="q")
     await other.subscribe("s.work", queue="q")
+    await importer.subscribe("l.end", sid="end")
+    await other.subscribe("s.end", sid="end")
     count = 200
-    await exporter.send(b"PUB s.work 0\r\n\r\n" * count)
-    await exporter.ping_pong()
-    shares = []
-    for client in (importer, other):
-        await client.send(b"PING\r\n")
-        share = 0
-        while (item := await client.next_item()) != b"PONG\r\n":
-            share += item.startswith(b"MSG ")
-        shares.append(share)
+    await exporter.send(b"PUB s.work 0\r\n\r\n" * count + b"PUB s.end 0\r\n\r\n")
+    shares = [await importer.count_until("l.end"), await other.count_until("s.end")]
     assert sum(shares) == count
     assert min(shares) > 0
 

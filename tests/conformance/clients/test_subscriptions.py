@@ -111,23 +111,14 @@ async def test_queue_group_spans_connections_and_wildcards(server: Server, login
     publisher, receivers = await login(server), [await login(server) for _ in range(3)]
     for receiver, pattern in zip(receivers, ["span.a", "span.*", "span.>"], strict=True):
         await receiver.subscribe(pattern, queue="workers")
+        await receiver.subscribe("spanned", sid="end")
     tally = await login(server)
     await tally.subscribe("span.a")
-    await publisher.send(b"PUB span.a 0\r\n\r\n" * 90)
+    await publisher.send(b"PUB span.a 0\r\n\r\n" * 90 + b"PUB spanned 0\r\n\r\n")
     await tally.expect(b"MSG span.a 1 0\r\n\r\n" * 90)
-    counts = [await count_until_pong(receiver) for receiver in receivers]
+    counts = [await receiver.count_until("spanned") for receiver in receivers]
     assert sum(counts) == 90
     assert min(counts) > 0, counts
-
-
-async def count_until_pong(client: RawClient) -> int:
-    """Send PING and count the messages received before the PONG."""
-    await client.send(b"PING\r\n")
-    count = 0
-    while (item := await client.next_item()) != b"PONG\r\n":
-        parse_message(item)
-        count += 1
-    return count
 
 
 async def test_unsubscribed_queue_member_gets_nothing(server: Server, login: Dial) -> None:
