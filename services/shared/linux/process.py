@@ -209,13 +209,13 @@ def find_descriptor_bound() -> int:
         return 65_536
 
 
-def create_memory_file() -> int:
-    """Return the descriptor of a file in memory, for a secret that a library reads only from a path."""
+def create_memory_file(name: str) -> int:
+    """Return the descriptor of a new file that exists only in memory. The name is a label in the list of descriptors."""
     if hasattr(os, "memfd_create"):
-        return os.memfd_create("secret")
+        return os.memfd_create(name)
     import ctypes  # lazy: only needed on a Python that was built for an old C library, as conda-forge's are
 
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"secret", _MFD_CLOEXEC)
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(name.encode(), _MFD_CLOEXEC)
     if descriptor < 0:
         raise OSError(ctypes.get_errno(), "cannot create a file in memory")
     return descriptor

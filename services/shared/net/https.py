@@ -108,7 +108,7 @@ def _build(protocol: int, options: TlsOptions) -> ssl.SSLContext:
 
 def _use_pair(context: ssl.SSLContext, pair: CertificatePair) -> None:
     # `ssl` loads keys only from a path, and only in strict PEM. A file in memory keeps the key off the disk.
-    with open(create_memory_file(), "wb", buffering=0) as file:
+    with open(create_memory_file("secret"), "wb", buffering=0) as file:
         file.write(b"".join(PemBlock(kind=CERTIFICATE, der=der).encode() for der in pair.chain))
         file.write(pair.key_block.encode())
         path = format_descriptor_path(file.fileno())

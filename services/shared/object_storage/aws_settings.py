@@ -118,7 +118,7 @@ def _read_files(session: Session, warn: Callable[[str], None]) -> None:
 
 def _copy_profiles(text: str, path: str, session: Session) -> str:
     """Return the path of a copy in plain UTF-8, since botocore refuses a byte order mark and takes only paths."""
-    descriptor = create_memory_file()
+    descriptor = create_memory_file("secret")
     weakref.finalize(session, os.close, descriptor)  # A server reads the settings again and again.
     copy = format_descriptor_path(descriptor)
     Path(copy).write_text(text)

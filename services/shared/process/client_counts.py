@@ -9,7 +9,7 @@ import os
 from collections.abc import Sequence
 from typing import Final
 
-from natsfleet.shared.linux.memory_files import create_memory_file
+from natsfleet.shared.linux.process import create_memory_file
 from natsfleet.shared.process.role_plan import CLIENT_COUNTS
 
 _COUNT_BYTES: Final = 8
