@@ -191,7 +191,7 @@ impl Mover {
 
     fn end_upload(&mut self, ending: Ending, now_ns: i64) {
         if let Some(upload) = self.upload.take() {
-            self.planner.on_upload_ended(upload.is_rewrite(), ending, now_ns);
+            self.planner.on_upload_ended(&upload, ending, now_ns);
         }
     }
 

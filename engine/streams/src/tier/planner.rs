@@ -1,10 +1,12 @@
 //! Chooses the next upload, and finds the objects that have no message any more.
 //!
-//! A secure delete goes first, then the messages that are past `keep_local`, and then the other rewrites.
+//! A secure delete goes first, then the messages that are past `keep_local`, and then the other rewrites. After
+//! a secure delete has failed, those get a turn before the next one, so that a lost object holds up nothing else.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::upload::Ending;
+use super::upload::{Ending, Upload};
 use super::{Backoff, Turn};
 use crate::api::{KeepLocal, TierView, CLOCK_STEP_NS};
 use crate::store::{AddedObject, BlockStorage, Catalog, ObjectId, Store, TimeSearch, LOAD_TIMEOUT_NS};
@@ -61,6 +63,10 @@ pub(super) struct Planner {
     awaited_tier: Option<Box<str>>,
     uploads: Backoff,
     rewrites: Backoff,
+    /// The objects that a secure delete has to rewrite, by their first sequence. Each has its own pause.
+    erasures: BTreeMap<u64, Backoff>,
+    /// The last upload was for a secure delete, and has failed.
+    has_erasure_failed: bool,
 }
 
 /// The range and the tier of an upload.
@@ -80,9 +86,16 @@ impl Planner {
         std::mem::take(&mut self.emptied)
     }
 
-    pub(super) fn on_upload_ended(&mut self, is_rewrite: bool, ending: Ending, now_ns: i64) {
+    pub(super) fn on_upload_ended(&mut self, upload: &Upload, ending: Ending, now_ns: i64) {
         self.is_resting = false;
-        let backoff = if is_rewrite { &mut self.rewrites } else { &mut self.uploads };
+        let is_rewrite = upload.is_rewrite();
+        let erasure = self.erasures.get_mut(&upload.id().first_seq);
+        self.has_erasure_failed = erasure.is_some() && matches!(ending, Ending::Failed(_));
+        let backoff = match erasure {
+            Some(backoff) => backoff,
+            None if is_rewrite => &mut self.rewrites,
+            None => &mut self.uploads,
+        };
         match ending {
             Ending::Added => {
                 *backoff = Backoff::default();
@@ -100,12 +113,12 @@ impl Planner {
     pub(super) fn describe(&self, view: &mut TierView) {
         view.lag_bytes = self.lag_bytes;
         view.lag_ns = self.lag_ns;
+        let backoffs = [&self.uploads, &self.rewrites].into_iter().chain(self.erasures.values());
+        let mut errors = backoffs.map(|backoff| &backoff.error).filter(|error| !error.is_empty());
         view.upload_error = if self.is_account_full {
             "the account has reached its limit for tiered bytes".into()
-        } else if self.uploads.error.is_empty() {
-            self.rewrites.error.clone()
         } else {
-            self.uploads.error.clone()
+            errors.next().cloned().unwrap_or_default()
         };
     }
 
@@ -151,24 +164,45 @@ impl Planner {
         self.find_emptied(catalog, store);
         let abandoned = catalog.retired().values().filter(|object| object.bytes == 0).count();
         let may_begin = is_free && catalog.pending().is_none() && abandoned < ABANDONED_MAX;
-        let may_rewrite = may_begin && turn.now_ns >= self.rewrites.until_ns;
+        let erased = self.find_erased(store, turn.now_ns);
         let outdated = self.review(catalog, store, turn);
-        let erased = find_erased(store);
-        if outdated.is_none() && erased.is_none() && self.unreviewed == 0 && is_free {
+        if outdated.is_none() && self.unreviewed == 0 && is_free {
             self.rewrites = Backoff::default();
+        }
+        if !may_begin {
+            return None;
         }
         let rewrite = |id: &Arc<ObjectId>| Choice {
             tier: turn.tier.map_or_else(|| id.tier.clone(), Box::from),
             first_seq: id.first_seq,
             last_seq: id.last_seq,
         };
-        if let Some(id) = erased.filter(|_| may_rewrite) {
-            return Some(rewrite(id));
+        if erased.is_some() && !self.has_erasure_failed {
+            return erased.map(rewrite);
         }
-        if next.is_some() && may_begin && !self.is_account_full && turn.now_ns >= self.uploads.until_ns {
+        if next.is_some() && !self.is_account_full && turn.now_ns >= self.uploads.until_ns {
             return next;
         }
-        outdated.filter(|_| may_rewrite).map(rewrite)
+        if outdated.is_some() && turn.now_ns >= self.rewrites.until_ns {
+            return outdated.map(rewrite);
+        }
+        erased.map(rewrite)
+    }
+
+    /// Updates `erasures`, and returns the one among them whose pause has ended first.
+    fn find_erased<'a>(&mut self, store: &'a Store<impl BlockStorage>, now_ns: i64) -> Option<&'a Arc<ObjectId>> {
+        let mut earlier = std::mem::take(&mut self.erasures);
+        let mut found = None;
+        let mut found_until_ns = i64::MAX;
+        for object in store.erased_objects().filter(|object| !is_empty(object, store)) {
+            let backoff = earlier.remove(&object.id.first_seq).unwrap_or_default();
+            if backoff.until_ns <= now_ns && backoff.until_ns < found_until_ns && !is_captured(object, store) {
+                found = Some(&object.id);
+                found_until_ns = backoff.until_ns;
+            }
+            self.erasures.insert(object.id.first_seq, backoff);
+        }
+        found
     }
 
     /// Decides when the next examination is due if no entry is applied.
@@ -315,7 +349,7 @@ impl Planner {
             self.review_seq = object.id.first_seq;
             if is_empty(object, store) {
                 self.note_emptied(object, store);
-            } else if is_outdated(object, store, turn) {
+            } else if is_outdated(object, store, turn) && !self.erasures.contains_key(&object.id.first_seq) {
                 return Some(&object.id).filter(|_| !is_captured(object, store));
             }
             self.review_seq = object.id.last_seq + 1;
@@ -331,12 +365,6 @@ fn is_empty(object: &AddedObject, store: &Store<impl BlockStorage>) -> bool {
 
 fn is_captured(object: &AddedObject, store: &Store<impl BlockStorage>) -> bool {
     store.captures_need_objects(object.id.seqs())
-}
-
-/// Returns an object that has to be rewritten for a secure delete.
-fn find_erased(store: &Store<impl BlockStorage>) -> Option<&Arc<ObjectId>> {
-    let found = store.erased_objects().find(|object| !is_empty(object, store) && !is_captured(object, store));
-    found.map(|object| &object.id)
 }
 
 /// Returns whether an object is in the wrong place, lacks encryption, or has mostly removed messages.

@@ -136,7 +136,7 @@ impl Reading {
                 return Ok(false);
             }
             let is_loaded = store.prefetch(seq, &mut self.window) && store.is_fetched(seq);
-            if !is_loaded && turn.now_ns < self.progress_ns + STALL_NS_MAX {
+            if !is_loaded && !store.is_lost_in_tier(seq) && turn.now_ns < self.progress_ns + STALL_NS_MAX {
                 turn.step.wake_at(turn.now_ns + LOAD_TIMEOUT_NS);
                 return Ok(false);
             }

@@ -80,6 +80,12 @@ impl<B: BlockStorage> Store<B> {
         self.tier().is_some_and(|tier| tier.chunks.has_failed(seq))
     }
 
+    /// Returns whether the last attempt to fetch a message has found its object missing or damaged.
+    pub(crate) fn is_lost_in_tier(&self, seq: u64) -> bool {
+        let damaged = self.tier().and_then(|tier| tier.chunks.damaged());
+        damaged.is_some_and(|id| id.covers(seq)) && self.has_failed_fetch(seq)
+    }
+
     /// Like `await_message`, for a reader of the whole message. If it fails for the tier, [`Store::take_awaited_seq`] says
     /// so, and the reader must let entries and other readers go on.
     #[inline]

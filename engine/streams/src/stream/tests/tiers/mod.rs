@@ -219,6 +219,34 @@ fn secure_delete_lasts_until_the_old_object_is_gone() {
 }
 
 #[test]
+fn secure_deletes_in_lost_objects_hold_up_no_other_upload() {
+    let mut world = freed(json!({}));
+    let before = world.model.objects();
+    let lost = [world.bucket.pop_first().unwrap(), world.bucket.pop_first().unwrap()];
+    let is_stored = |world: &World, name: &str| world.bucket.keys().any(|(_, stored)| stored == name);
+    world.command(json!({"delete_message": {"seq": 1}})).unwrap();
+    world.command(json!({"delete_message": {"seq": before[1].first_seq}})).unwrap();
+    world.run_for(100 * SECOND);
+    assert!(world.view().upload_error.ends_with("missing"), "{:?}", world.view());
+
+    world.command(json!({"delete_message": {"seq": before[2].first_seq}})).unwrap();
+    world.run_for(2 * SECOND);
+    assert!(!is_stored(&world, &before[2].name), "the secure delete in an intact object has waited");
+    world.publish("a.b", "", b"new");
+    world.run_for(2 * SECOND);
+    assert_eq!(world.view().uploaded_seq, MESSAGES + 1);
+    world.ctx.encrypts = true;
+    world.wake_all();
+    world.run_for(10 * SECOND);
+    assert!(before.iter().all(|object| !is_stored(&world, &object.name)), "a plain object is left");
+
+    world.bucket.extend(lost);
+    world.run_until("the erasures", |world| !world.model.store().is_erasing_objects());
+    assert_eq!(world.view().upload_error, "");
+    world.check_messages(1);
+}
+
+#[test]
 fn restored_copy_of_a_cluster_copies_the_objects_and_deletes_none() {
     let mut world = freed(json!({}));
     let original = world.bucket.clone();
