@@ -61,6 +61,14 @@ class Contents:
     counts: Counter[str] = field(default_factory=Counter)
     """The requests for objects with messages that have taken effect."""
 
+    def find_origins(self, part: bytes) -> set[Place]:
+        """Return the objects for which an answer had these bytes. A node divides an answer that has several chunks."""
+        found = set[Place]()
+        for answer, places in self.origins.items():
+            if part in answer:
+                found |= places
+        return found
+
     def list_present(self) -> set[Place]:
         """Return the objects with messages."""
         return self.objects.keys() & self.uploads.keys()

@@ -137,7 +137,7 @@ class TierChecks:
         """A deleted object may have had a securely deleted message. The files of an encrypted cache cannot be recognized."""
         for node in self._cluster.servers.values():
             for path in sorted(node.directory.glob("jetstream/tiers/cache/*")):
-                origins = self._store.contents.origins.get(path.read_bytes())
+                origins = self._store.contents.find_origins(path.read_bytes())
                 if origins and origins.isdisjoint(present):
                     return f"the cache of {node.name} has a part of the deleted object {_format(origins)}"
         return ""

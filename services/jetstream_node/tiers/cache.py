@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import trio
@@ -72,15 +72,14 @@ class PartCache:
         self.hits += 1
         return data
 
-    @contextmanager
-    def expect(self, part: Part) -> Iterator[Fetch]:
-        """Enter this when the part is requested, and call `keep` inside."""
+    def expect(self, part: Part) -> Fetch:
+        """Call this when the part is requested. `keep` may follow, and `end_fetch` must."""
         fetch = Fetch(part)
         self._fetches.append(fetch)
-        try:
-            yield fetch
-        finally:
-            self._fetches.remove(fetch)
+        return fetch
+
+    def end_fetch(self, fetch: Fetch) -> None:
+        self._fetches.remove(fetch)
 
     async def keep(self, fetch: Fetch, data: bytes) -> None:
         part = fetch.part

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -11,7 +11,8 @@ import trio
 
 from natsfleet.jetstream_node.meta.state_machine import MetaStateMachine
 from natsfleet.jetstream_node.storage.worker_client import WorkerClient
-from natsfleet.jetstream_node.tiers.cache import Fetch, Part
+from natsfleet.jetstream_node.tiers.cache import Part
+from natsfleet.jetstream_node.tiers.downloads import Get, answer_gets, group_adjacent
 from natsfleet.jetstream_node.tiers.ownership import parse_group
 from natsfleet.jetstream_node.tiers.stamps import StampKeeper
 from natsfleet.jetstream_node.tiers.tier import NODE, Tier
@@ -60,72 +61,79 @@ class ObjectMover:
         """Serve requests until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
-                for request in await self._store.operate(AwaitObjectRequests()):
-                    self._start(request, nursery)
+                self._start(await self._store.operate(AwaitObjectRequests()), nursery)
 
-    def _start(self, request: ObjectRequest, nursery: trio.Nursery) -> None:
+    def _start(self, requests: Iterable[ObjectRequest], nursery: trio.Nursery) -> None:
         """Tasks start in any order, so what a `forget` must find or precede is done here."""
-        tier = self._tiers.get(request.tier)
-        if request.action == "forget_stream":
-            for each in self._tiers.values():
-                each.cache.forget_each(lambda name: parse_group(name) == request.group)
-                nursery.start_soon(each.cache.trim)
-        elif request.action == "forget":
-            if tier is not None:
-                tier.cache.forget(request.name)
-                nursery.start_soon(tier.cache.trim)
-        elif tier is None:
-            self.unknown_tiers[request.tier] = trio.current_time()
-            self._finish(request, error=f'the node has no tier "{request.tier}"')
-        else:
-            stack = ExitStack()
-            fetch = stack.enter_context(tier.cache.expect(Part(request.name, request.offset, request.length)))
-            nursery.start_soon(self._serve, tier, request, fetch, stack, name="tier request")
+        gets = list[Get]()
+        for request in requests:
+            tier = self._tiers.get(request.tier)
+            if request.action == "forget_stream":
+                self._forget_stream(request.group, nursery)
+            elif request.action == "forget":
+                if tier is not None:
+                    tier.cache.forget(request.name)
+                    nursery.start_soon(tier.cache.trim)
+            elif tier is None:
+                self.unknown_tiers[request.tier] = trio.current_time()
+                self._finish(request, error=f'the node has no tier "{request.tier}"')
+            elif request.action == "get":
+                gets.append(Get(request, tier.cache.expect(Part(request.name, request.offset, request.length))))
+            else:
+                nursery.start_soon(self._serve_change, tier, request, name="tier request")
+        for group in group_adjacent(gets):
+            nursery.start_soon(self._serve_gets, self._tiers[group[0].request.tier], group, name="tier request")
 
-    async def _serve(self, tier: Tier, request: ObjectRequest, fetch: Fetch, stack: ExitStack) -> None:
-        with stack:
-            fetched = None
-            with Boundary(
-                self._log, "a request to a tier", on_failure=partial(self._finish, request, error=DESCRIPTION)
-            ):
-                try:
-                    fetched = await self._execute(tier, request, fetch.part)
-                except StorageError as error:
-                    self._finish(request, error=f'the tier "{tier.name}" {_EFFECTS[error.failure]}')
-            if fetched is not None:
-                with Boundary(self._log, "the cache of a tier"):
-                    await tier.cache.keep(fetch, fetched)
+    def _forget_stream(self, group: int, nursery: trio.Nursery) -> None:
+        for tier in self._tiers.values():
+            tier.cache.forget_each(lambda name: parse_group(name) == group)
+            nursery.start_soon(tier.cache.trim)
 
-    async def _execute(self, tier: Tier, request: ObjectRequest, part: Part) -> bytes | None:
-        """Answer a request, unless this raises. Return the bytes that are worth caching."""
+    async def _serve_gets(self, tier: Tier, gets: list[Get]) -> None:
+        unanswered = {get.request.id: get.request for get in gets}
+
+        def answer(request: ObjectRequest, data: bytes | None) -> None:
+            del unanswered[request.id]
+            if data is None:
+                self._finish(request, error=f'the tier "{tier.name}" lacks an object', is_missing=True)
+            else:
+                self._finish(request, data=data)
+
+        with self._report_failure(tier, unanswered.values()):
+            await answer_gets(tier, gets, account=self._find_account(gets[0].request), answer=answer)
+        for get in gets:
+            tier.cache.end_fetch(get.fetch)
+
+    async def _serve_change(self, tier: Tier, request: ObjectRequest) -> None:
+        with self._report_failure(tier, [request]):
+            account = self._find_account(request)
+            if request.action == "delete":
+                await tier.delete(request.name, account=account, check=self._stamps.check_owner)
+                self._finish(request)
+            elif obstacle := await self._wait_for_hosts(tier, request.group):
+                self._finish(request, error=obstacle)
+            else:
+                await tier.put(request.name, request.data, account=account, check=self._stamps.check_owner)
+                self._finish(request)
+                self._on_upload()
+
+    @contextmanager
+    def _report_failure(self, tier: Tier, unanswered: Iterable[ObjectRequest]) -> Iterator[None]:
+        """If the block raises an exception, answer the requests that are in `unanswered` then."""
+
+        def fail(error: str) -> None:
+            for request in unanswered:
+                self._finish(request, error=error)
+
+        with Boundary(self._log, "a request to a tier", on_failure=partial(fail, DESCRIPTION)):
+            try:
+                yield
+            except StorageError as error:
+                fail(f'the tier "{tier.name}" {_EFFECTS[error.failure]}')
+
+    def _find_account(self, request: ObjectRequest) -> str:
         assignment = self._machine.by_group.get(request.group)
-        account = assignment.account if assignment else NODE
-        if request.action == "get":
-            return await self._get(tier, request, part, account=account)
-        if request.action == "delete":
-            await tier.delete(request.name, account=account, check=self._stamps.check_owner)
-            self._finish(request)
-        elif obstacle := await self._wait_for_hosts(tier, request.group):
-            self._finish(request, error=obstacle)
-        else:
-            await tier.put(request.name, request.data, account=account, check=self._stamps.check_owner)
-            self._finish(request)
-            self._on_upload()
-        return None
-
-    async def _get(self, tier: Tier, request: ObjectRequest, part: Part, *, account: str) -> bytes | None:
-        if request.skips_cache:
-            tier.cache.drop(part)
-        elif (cached := await tier.cache.read(part)) is not None:
-            self._finish(request, data=cached)
-            return None
-        data = await tier.get_part(part, account=account)
-        if data is None:
-            self._finish(request, error=f'the tier "{tier.name}" lacks an object', is_missing=True)
-            return None
-        # The engine takes an answer that is too short for damage.
-        self._finish(request, data=data)
-        return None if request.skips_cache or len(data) != part.size else data
+        return assignment.account if assignment else NODE
 
     async def _wait_for_hosts(self, tier: Tier, group: int) -> str:
         """Return why the stream must not upload, or an empty string."""

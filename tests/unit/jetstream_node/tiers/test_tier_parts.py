@@ -115,12 +115,11 @@ async def test_cache_is_bounded_and_forgets_parts_that_are_on_their_way(tmp_path
     cache = PartCache(disk, itertools.count(), bytes_max=2 * FILE_BYTES_MIN)
     parts = [Part(name, 0, 6) for name in "abcd"]
     for part in parts[:3]:
-        with cache.expect(part) as fetch:
-            await cache.keep(fetch, b"secret")
+        await cache.keep(cache.expect(part), b"secret")
     assert [await cache.read(part) for part in parts[:3]] == [None, b"secret", b"secret"]
-    with cache.expect(parts[3]) as fetch:
-        cache.forget("d")
-        await cache.keep(fetch, b"secret")
+    fetch = cache.expect(parts[3])
+    cache.forget("d")
+    await cache.keep(fetch, b"secret")
     cache.forget("b")
     await cache.trim()
     [file] = (tmp_path / "tiers/cache").iterdir()

@@ -10,7 +10,9 @@ use super::object::{Chunk, ChunkPlace, ObjectId};
 
 /// The usual size of a decoded chunk.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
-const READ_AHEAD_MAX: usize = 16;
+const READ_AHEAD_MAX: usize = 24;
+/// A chunk with a large message is larger than usual.
+const READ_AHEAD_BYTES_MAX: u64 = 32 << 20;
 const FETCHES_MAX: usize = 32;
 /// A reader who needs a further chunk than so many that are unread waits for its turn.
 const UNREAD_MAX: usize = 64;
@@ -187,20 +189,31 @@ impl ChunkCache {
         let previous = self.entries.iter().find(|entry| entry.fetch.place.seqs.end == seqs.start && entry.was_read);
         let streak = previous.and_then(|entry| entry.streak).map_or(0, |streak| streak.saturating_add(1));
         self.entries[at].streak = Some(streak);
-        let depth = 2_usize.saturating_pow(streak) - 1;
-        let mut next_seq = seqs.end;
+        let depth = (2_usize.saturating_pow(streak) - 1).min(READ_AHEAD_MAX);
+        self.read_ahead(seqs.end, depth, catalog);
+    }
+
+    /// Asks for `depth` chunks from `next_seq` on, once a third of them are missing. Those can then share a request.
+    fn read_ahead(&mut self, mut next_seq: u64, depth: usize, catalog: &Catalog) {
+        let depth = depth.min(self.read_ahead_max);
         let mut stored_bytes = 0;
-        for _ in 0..depth.min(READ_AHEAD_MAX) {
+        let mut has_added = false;
+        for distance in 0..depth {
             let Some(place) = catalog.chunk_of(next_seq) else { return };
             stored_bytes += place.bytes.end - place.bytes.start;
-            if stored_bytes > (2 * READ_AHEAD_MAX * CHUNK_BYTES) as u64 || self.count_unread() >= self.read_ahead_max {
+            if stored_bytes > READ_AHEAD_BYTES_MAX || self.count_unread() >= self.read_ahead_max {
                 return;
             }
             let is_known = self.position(next_seq).is_some();
             next_seq = place.seqs.end;
-            if !is_known {
-                self.push(place);
+            if is_known {
+                continue;
             }
+            if !has_added && distance > depth * 2 / 3 {
+                return;
+            }
+            self.push(place);
+            has_added = true;
         }
     }
 

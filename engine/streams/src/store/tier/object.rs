@@ -186,6 +186,9 @@ impl Layout {
     }
 }
 
+/// The five varints before a message take at most this much.
+const NUMBERS_BYTES_MAX: usize = 50;
+
 /// A chunk that takes further messages.
 #[derive(Debug)]
 struct ChunkDraft {
@@ -218,7 +221,9 @@ impl ObjectDraft {
         let parts = [message.subject, message.headers, message.payload];
         let length: usize = parts.iter().map(|part| part.len()).sum();
         if self.chunks.last().is_none_or(|last| last.bytes.len() + length > self.chunk_bytes) {
-            self.chunks.push(ChunkDraft { bytes: MAGIC.to_vec(), last_seq: 0, last_time_ns: 0 });
+            let mut bytes = Vec::with_capacity(self.chunk_bytes + NUMBERS_BYTES_MAX);
+            bytes.extend_from_slice(MAGIC);
+            self.chunks.push(ChunkDraft { bytes, last_seq: 0, last_time_ns: 0 });
         }
         let Some(chunk) = self.chunks.last_mut() else { return };
         push_varint(&mut chunk.bytes, message.seq - chunk.last_seq);
@@ -237,7 +242,7 @@ impl ObjectDraft {
     /// Returns the bytes to upload, and their layout. This takes long, and may run on any thread.
     pub fn encode(self, key: Option<ObjectKey>, cipher: &impl ChunkCipher) -> Result<(Vec<u8>, Layout), String> {
         let mut compressor = Compressor::default();
-        let mut object = Vec::new();
+        let mut object = Vec::with_capacity(self.chunks.iter().map(|chunk| chunk.bytes.len()).sum());
         let mut chunks = Vec::with_capacity(self.chunks.len());
         let mut stored = Vec::new();
         for (number, chunk) in self.chunks.into_iter().enumerate() {
