@@ -6,7 +6,7 @@ import trio
 
 from natsfleet.shared.wire.jetstream_errors import ErrorCode
 from tests.kit.direct_gets import try_direct_get, try_exchange
-from tests.kit.eventually import consistently, eventually, every
+from tests.kit.eventually import consistently, eventually, every, pace
 from tests.simulator.scenarios import simulated, simulated_cluster
 
 TAGS = {name: name for name in ("n1", "n2", "n3")}
@@ -109,3 +109,16 @@ async def test_listing_waits_for_an_election_and_fails_for_a_stream_without_a_le
             assert (await js.api("STREAM.NAMES"))["streams"] == ["ONE", "WIDE"]
             info = await js.api("INFO")
             assert (info["unreported_streams"], info["consumers"]) == (1, 1)
+
+
+@simulated
+async def test_dead_follower_is_not_seen_again_when_its_group_wakes():
+    async with simulated_cluster() as cluster, cluster.client("n1") as js:
+        await js.create_stream("ORDERS", subjects=["ORDERS.*"], num_replicas=3)
+        await cluster.transfer_leadership("ORDERS", to="n1", via="n1")
+        await cluster.kill("n3")
+        await pace(20, why="the group goes to sleep")
+        await js.publish("ORDERS.new")
+        replicas = (await cluster.cluster_info("ORDERS", via="n1"))["replicas"]
+        seen_s = {replica["name"]: replica["active"] / 1e9 for replica in replicas}
+        assert seen_s["n2"] < 1 and 20 <= seen_s["n3"] < 22, seen_s

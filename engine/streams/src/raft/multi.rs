@@ -15,6 +15,7 @@ use super::membership::ConfState;
 use super::message::{Envelope, Message};
 use super::payload_files::UnappliedEntry;
 use super::persistence::{RecoveredReplica, WalReplay};
+use super::progress::Progress;
 use super::replica::{Context, Replica};
 use super::retention::Retention;
 use super::timers::{Pauses, Timers};
@@ -529,11 +530,7 @@ impl<F: WalFiles> MultiRaft<F> {
                         && replica.members().is_voter(progress.peer)
                         && self.nodes.is_alive(progress.peer.node, now_ns)
                         && progress.matched + in_flight >= last,
-                    // An idle group sends nothing, so the node's heartbeat stands for each of its caught-up replicas.
-                    inactive_ns: now_ns.saturating_sub(match progress.confirmed && progress.matched >= last {
-                        true => progress.last_contact_ns.max(self.nodes.last_contact_ns(progress.peer.node)),
-                        false => progress.last_contact_ns,
-                    }),
+                    inactive_ns: now_ns.saturating_sub(self.last_seen_ns(progress, last, now_ns)),
                     alive: self.nodes.is_alive(progress.peer.node, now_ns),
                     is_full: self.nodes.is_full(progress.peer.node),
                     catch_up: progress.catch_up_status(replica.log.compacted()),
@@ -566,6 +563,21 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Returns when another node's last packet arrived over the route, or 0 if none has.
     pub fn last_contact_ns(&self, node: u32) -> u64 {
         self.nodes.last_contact_ns(node)
+    }
+
+    /// Returns when a follower was last known to run. `last_index` is that of the leader's log.
+    fn last_seen_ns(&self, progress: &Progress, last_index: u64, now_ns: u64) -> u64 {
+        let node = progress.peer.node;
+        let node_ns = self.nodes.last_contact_ns(node);
+        // A group that wakes counts that as a contact with each follower, even if its node is down.
+        if node_ns > 0 && !self.nodes.is_alive(node, now_ns) {
+            return node_ns;
+        }
+        // An idle group sends nothing, so the node's heartbeat stands for each of its caught-up replicas.
+        if progress.confirmed && progress.matched >= last_index {
+            return progress.last_contact_ns.max(node_ns);
+        }
+        progress.last_contact_ns
     }
 
     /// Returns the groups that have had input since the last `ready`.
