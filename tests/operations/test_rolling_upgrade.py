@@ -170,6 +170,26 @@ def test_cluster_of_an_older_release_is_refused_by_the_command_and_by_a_node(hos
         assert refusal in (tmp_path / "n1.log").read_text()
 
 
+def test_restarted_node_is_found_although_a_shell_has_written_its_pid_file(host, tmp_path):
+    program = str(installed_build() / "bin/natsfleet")
+    pid_file = tmp_path / "n1.pid"
+    processes = Processes({})
+    node = Node(str(pid_file), "")
+    with subprocess.Popen([program, "server", "-a", "127.0.0.1", "-p", "-1"], stderr=subprocess.PIPE) as first:
+        assert any(b"Server is ready" in line for line in first.stderr)
+        pid_file.write_text(f"{first.pid}\n")
+        processes.current_build(node)
+        processes.stop(node)
+    processes.start(node, program)
+    try:
+        log = tmp_path / "n1.pid.log"
+        eventually_blocking(lambda: "Server is ready" in log.read_text())
+        assert f"[{pid_file.read_text()}]" in log.read_text()
+    finally:
+        processes.stop(node)
+        processes.release(node)
+
+
 def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
     add_stream("ORDERS", "--replicas=3")
     assert f"already uses format {STORE_FORMAT_MAX}" in roll(cluster, "--finalize")

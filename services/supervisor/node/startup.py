@@ -1,4 +1,4 @@
-"""The startup steps that can fail: writing the pid file, planning the node and opening its listeners.
+"""The startup steps that can fail: planning the node, opening its listeners and writing the pid file.
 
 The first failure aborts startup with the same message that nats-server logs.
 """
@@ -30,7 +30,13 @@ def open_node(
     started_ns: int,
     is_separate: bool,
 ) -> Node:
-    """Write the pid file and open the node's listeners. Raises StartError."""
+    """Open the node's listeners and write the pid file. Raises StartError."""
+    try:
+        plan = plan_node(options, roles=roles)
+    except PlanError as error:
+        raise StartError(str(error)) from error
+    listeners = {listener.name: _open_listener(listener) for listener in plan.listeners}
+    # A start that fails because the node already runs must leave that node's pid file alone.
     if options.pid_file:
         try:
             write_pid_file(options.pid_file)
@@ -38,11 +44,6 @@ def open_node(
             reason = os.strerror(error.errno or 0)
             text = f"Could not write pidfile: open {options.pid_file}: {reason[:1].lower()}{reason[1:]}"
             raise StartError(text) from error
-    try:
-        plan = plan_node(options, roles=roles)
-    except PlanError as error:
-        raise StartError(str(error)) from error
-    listeners = {listener.name: _open_listener(listener) for listener in plan.listeners}
     return Node(
         plan=plan,
         listeners=listeners,

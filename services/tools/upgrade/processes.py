@@ -137,6 +137,8 @@ class Processes(Deployment):
                 stderr=log,
                 start_new_session=True,
             )
+        # The node writes the file only if it has `--pid`. A shell may have done that for its first start.
+        Path(node.handle).write_text(str(self._started[node].pid), encoding="ascii")
 
     def release(self, node: Node) -> None:
         """End the process that has kept the node's environment."""

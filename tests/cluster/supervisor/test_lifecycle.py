@@ -278,6 +278,16 @@ def test_port_in_use_fails_startup(tmp_path: Path) -> None:
             assert node.log_messages()[0] == "Starting nats-server"
 
 
+def test_start_on_the_port_of_a_running_node_leaves_its_pid_file(tmp_path: Path) -> None:
+    pid_file = tmp_path / "n.pid"
+    pid_file.write_text("123")
+    with socket.create_server(("127.0.0.1", 0)) as occupied:
+        port = occupied.getsockname()[1]
+        with supervised(tmp_path, port=port, pid_file=str(pid_file)) as node:
+            assert node.wait_exit() == 1
+    assert pid_file.read_text() == "123"
+
+
 def test_unwritable_pid_file_fails_startup(tmp_path: Path) -> None:
     with supervised(tmp_path, pid_file=str(tmp_path / "no" / "pid")) as node:
         assert node.wait_exit() == 1
