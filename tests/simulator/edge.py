@@ -78,6 +78,8 @@ class Site(Node):
         self.more = more
         self.bytes_per_s: int | None = None
         """The present limit on the bandwidth of its link."""
+        self._ended_limits: list[tuple[float, int]] = []
+        """The time at which each earlier limit was lifted or changed, and its rate."""
 
     def join(self, token: str) -> None:
         """Set the device up with an empty disk, and start it."""
@@ -104,8 +106,17 @@ class Site(Node):
 
     def limit_bandwidth(self, bytes_per_s: int | None) -> None:
         """Limit each direction of the site's link, or lift the limit."""
+        if self.bytes_per_s is not None:
+            self._ended_limits.append((trio.current_time(), self.bytes_per_s))
         self.bytes_per_s = bytes_per_s
         MACHINES.set_bandwidth(self.machine.number, bytes_per_s)
+
+    def was_slower_than(self, bytes_per_s: int, *, within_s: float) -> bool:
+        """Return whether the link has had a lower limit at any time in the last seconds."""
+        if self.bytes_per_s is not None and self.bytes_per_s < bytes_per_s:
+            return True
+        since_s = trio.current_time() - within_s
+        return any(ended_s > since_s and rate < bytes_per_s for ended_s, rate in self._ended_limits)
 
 
 class Hub:

@@ -19,7 +19,10 @@ AUDIT_INTERVAL_S = 2.0
 REPORT_DELAY_S = 10.0
 """The hub's figure for a backlog may be this late."""
 COUNTED_BYTES_PER_S = 32_000
-"""On a slower link, the hub may say that it does not know the backlog. Any other figure is judged as a count."""
+"""On a slower link, and for the report's delay after it, the hub may say that it does not know the backlog.
+
+Any other figure is judged as a count.
+"""
 SETTLING_S = 15.0
 """After a fault of a server or of its connection, the figure is not judged for this long."""
 _WRONG_CLOCKS = (FaultKind.CLOCK_FORWARD, FaultKind.CLOCK_BACK)
@@ -161,11 +164,11 @@ class Events:
         owed = sum(event.succeeded_at < due_at for event in self.list_owed(account.site))
         if owed <= len(account.seen):
             return
-        bytes_per_s = account.site.bytes_per_s
+        was_slow = account.site.was_slower_than(COUNTED_BYTES_PER_S, within_s=REPORT_DELAY_S)
         row = await self._cluster.hub.describe(account.site)
         if row is None or not row.is_connected or row.status is None:
             return
-        if not row.status.is_counted and bytes_per_s is not None and bytes_per_s < COUNTED_BYTES_PER_S:
+        if not row.status.is_counted and was_slow:
             return
         # The hub's count is read last, so that what arrives meanwhile only lowers the truth.
         info = await self._cluster.request(via, f"$JS.API.STREAM.INFO.{account.copy.name}")

@@ -55,6 +55,17 @@ def _find_position(config: ConsumerConfig, view: queries.ConsumerView, *, last_s
     )
 
 
+def _is_confirmation_current(copy: queries.CopyView, readers: Sequence[queries.ConsumerView]) -> bool:
+    """A copy that does not read, or that reads what it has confirmed, may have been deleted or restored since."""
+    if copy.confirmed_seq is None:
+        return False
+    for reader in readers:
+        has_reached_it = reader.delivered.stream_seq >= copy.confirmed_seq or reader.num_pending == 0
+        if reader.push_bound and has_reached_it:
+            return True
+    return False
+
+
 class UnsentFinder:
     """Remembers how far each stream was read, because a reader's consumer expires soon after the reader has stopped."""
 
@@ -106,26 +117,29 @@ class UnsentFinder:
 
     async def _measure(self, name: StreamName, stream: Stream, readers: dict[str, ConsumerConfig]) -> UnsentMessages:
         """Measure the backlog of the copy, or else that of the reader that is furthest behind."""
-        group, names = stream.group, list(readers)
+        group = stream.group
         info = await self._store.query(group, queries.InfoRequest(at_once=True))
+        views = await self._query_readers(group, list(readers))
         state, copy = info.state, info.copy
         max_age_s = 0 if copy and copy.keeps_unsent else stream.config.max_age / SECOND_NS
-        # A copy that does not read may have been deleted since its last confirmation.
-        is_lower_bound = copy is not None and (copy.confirmed_seq is None or not readers)
+        is_lower_bound = copy is not None and not _is_confirmation_current(copy, views)
         nothing = UnsentMessages(name, max_age_s=max_age_s, is_lower_bound=is_lower_bound)
         if copy and copy.confirmed_seq is not None:
             self._positions.pop(group, None)
             confirmed = _Position(copy.confirmed_seq, (">",), None)
             return await self._count(nothing, group, state, confirmed, in_flight_s=UNCONFIRMED_S)
-        positions: list[_Position] = []
-        for start in range(0, len(names), PAGE_SIZE):
-            views = await self._store.query(group, queries.Consumers(names[start : start + PAGE_SIZE], at_once=True))
-            positions += [_find_position(readers[view.name], view, last_seq=state.last_seq) for view in views]
+        positions = [_find_position(readers[view.name], view, last_seq=state.last_seq) for view in views]
         position = min(positions, key=lambda each: each.seq, default=self._positions.get(group))
         if position is None:
             return nothing
         self._positions[group] = position._replace(pending=None)
         return await self._count(nothing, group, state, position, in_flight_s=IN_FLIGHT_S)
+
+    async def _query_readers(self, group: int, names: list[str]) -> list[queries.ConsumerView]:
+        views: list[queries.ConsumerView] = []
+        for start in range(0, len(names), PAGE_SIZE):
+            views += await self._store.query(group, queries.Consumers(names[start : start + PAGE_SIZE], at_once=True))
+        return views
 
     async def _count(
         self,
