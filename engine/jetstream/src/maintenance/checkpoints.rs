@@ -76,6 +76,8 @@ pub(crate) struct Checkpoints {
     overdue: BTreeMap<u32, u64>,
     /// Streams whose checkpoint failed and is tried again.
     failed: BTreeSet<u32>,
+    /// The entry that has changed a stream's format, by group, until both checkpoints have it.
+    converted: BTreeMap<u32, u64>,
     /// Streams whose files still hold removed messages.
     with_garbage: BTreeSet<u32>,
     /// The last entry that erased a message, by group, while the WAL still needs it or a block still has the message.
@@ -118,6 +120,7 @@ impl Checkpoints {
             running: BTreeSet::new(),
             overdue: BTreeMap::new(),
             failed: BTreeSet::new(),
+            converted: BTreeMap::new(),
             with_garbage: BTreeSet::new(),
             erased: BTreeMap::new(),
             awaiting_flush: BTreeSet::new(),
@@ -244,7 +247,11 @@ impl Checkpoints {
             self.hasten_reclaim();
         }
         if replica.stream_mut().take_converted() {
+            // A busy stream may be in the middle of that entry.
+            let index = replica.stream().applied() + u64::from(replica.stream().is_busy());
+            self.converted.insert(group, index);
             self.enqueue([group]);
+            self.reclaim_soon();
         }
         if replica.stream().garbage_bytes() > 0 {
             self.with_garbage.insert(group);
@@ -376,6 +383,8 @@ impl Checkpoints {
         let should_reclaim = |group: &&u32| self.is_disk_full || replicas.get(**group).is_some_and(is_worthwhile);
         self.queued.extend(self.with_garbage.iter().filter(should_reclaim));
         self.queued.append(&mut self.failed);
+        self.converted.retain(|&group, index| replicas.get(group).is_some_and(|replica| replica.needs_entry(*index)));
+        self.queued.extend(self.converted.keys());
 
         self.erased.retain(|&group, index| {
             let needs_checkpoint = raft.status(group, now_ns).is_some_and(|view| view.compacted < *index)

@@ -332,6 +332,11 @@ impl Replica {
             && self.stream.stall().is_none()
     }
 
+    /// Returns whether one of the stream's two checkpoints is older than an entry.
+    pub(crate) fn needs_entry(&self, index: u64) -> bool {
+        !self.is_in_memory() && self.released_to < index
+    }
+
     /// Writes a checkpoint. If the disk is full, and the checkpoint would free space or advance a secure delete, calls
     /// `release_reserve` and retries.
     pub(crate) fn checkpoint(&mut self, release_reserve: impl FnOnce()) -> CheckpointOutcome {
