@@ -77,6 +77,13 @@ def stall_ten_subscribers(publisher, stack, *, total_bytes):
         publisher.socket.sendall(batch)
 
 
+def try_create(client, stream):
+    """Return False while the node is low on memory."""
+    error = client.request(b"$JS.API.STREAM.CREATE.S", json.dumps(stream).encode()).get("error")
+    assert error is None or "low on memory" in error["description"], error
+    return error is None
+
+
 def fill(client, batches):
     """Publish without waiting for acks, until a message is refused. Return the error."""
     while True:
@@ -101,7 +108,7 @@ def test_memory_streams_are_full_before_the_container(project, limit_mib, replic
     for name, load in LOADS.items():
         with ExitStack() as stack:
             client = stack.enter_context(closing(Client()))
-            assert "error" not in client.request(b"$JS.API.STREAM.CREATE.S", json.dumps(stream).encode())
+            eventually_blocking(partial(try_create, client, stream), what="the memory of the last load to be free")
             stall_ten_subscribers(client, stack, total_bytes=limit_mib * MIB // 5)
             error = fill(client, load())
             stall_ten_subscribers(client, stack, total_bytes=limit_mib * MIB // 2)

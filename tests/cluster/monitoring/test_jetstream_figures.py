@@ -26,7 +26,15 @@ async def test_every_replica_reports_a_missing_consumer(tmp_path):
             assert await status("deleted") == 404
             jsz = (await get(server, "/jsz?accounts=1")).json()
             assert jsz["account_details"][0]["ha_assets"] == 1
-            assert jsz["meta_cluster"]["snapshot"]["pending_entries"] > 0
+
+        # A node that has joined late may have got all earlier entries in a snapshot.
+        await js.create_stream("LATER")
+        for server in cluster.servers.values():
+
+            async def count_pending_entries(server=server):
+                return (await get(server, "/jsz")).json()["meta_cluster"]["snapshot"]["pending_entries"]
+
+            await eventually(count_pending_entries)
 
 
 async def test_account_info_omits_the_consumers_of_mirrors(tmp_path):
