@@ -27,6 +27,8 @@ from tests.kit.many_sites.requester import Requester, requester
 from tests.kit.many_sites.site import simulated_sites
 from tests.kit.servers import ServerKind
 
+CONFIRMATION_S: Final = 3.0
+"""A site has its last event confirmed two seconds after it has sent that. It is idle only then."""
 PAGE_TIMEOUT_S: Final = 30.0
 
 
@@ -92,6 +94,7 @@ class _Run:
         async with self._phase(f"Enrolment, up to {total:,} sites"):
             await self._sites.grow(total=total, real=self._plan.real)
             await self._sites.send_one_each()
+        await trio.sleep(CONFIRMATION_S)
         async with self._phase(f"Idle, {total:,} sites", completes=False):
             site = self._sites.real[0]
             before = site.carried_bytes
