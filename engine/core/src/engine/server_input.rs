@@ -314,6 +314,11 @@ impl Engine {
         }
     }
 
+    /// Counts bytes that have arrived, but complete no record of the transport or no frame.
+    pub fn count_partial_input(&mut self, slot: u32, bytes: usize, now_ns: u64) {
+        self.conns.count_watched_input(slot, bytes, 0, now_ns);
+    }
+
     /// Returns the watched connections among `cids` whose input lags.
     pub fn select_lagging(&self, cids: &[u64], now_ns: u64) -> Vec<u64> {
         let mut lagging = Vec::new();

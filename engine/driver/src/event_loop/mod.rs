@@ -552,6 +552,7 @@ impl EventLoop {
             }
             let outcome = layers.decode(received, &mut self.codec_scratch, &mut decoded);
             let has_replies = !layers.wire().is_empty();
+            let received_bytes = received.len();
             received = &mut [];
             if decoded.len() >= need {
                 self.process(slot, Input::transient(&decoded));
@@ -561,6 +562,7 @@ impl EventLoop {
                 } else {
                     io.partial = decoded.clone();
                 }
+                self.engine.count_partial_input(slot, received_bytes, self.now_ns);
             }
             decoded.clear();
             decoded.shrink_to(BLOCK_BYTES * 4);
