@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 from contextlib import suppress
 
 import trio
@@ -19,6 +20,10 @@ READ_TIMEOUT_S = 5.0
 RECONNECT_S = 0.1
 CONNECTION_ERRORS = (OSError, AssertionError, trio.TooSlowError)
 """The raw client reports a closed or silent connection with an assertion."""
+
+
+def _find_number(message: Message, header: bytes) -> int:
+    return int(re.search(rb"\r\n%b: (\d+)\r" % header, message.header)[1])
 
 
 class Recorder:
@@ -101,10 +106,15 @@ class Client:
         with suppress(*CONNECTION_ERRORS), trio.fail_after(READ_TIMEOUT_S):
             async with self._cluster.client(self._node) as js:
                 await js.send(f"$JS.API.DIRECT.GET.{stream.name}", json.dumps({"seq": 1, "batch": 10**6}).encode())
+                last_seq = 0
                 while (message := await js.client.expect_message()).payload:
+                    if _find_number(message, b"Nats-Last-Sequence") != last_seq:
+                        return False  # A message was lost with its route, which a client notices like this.
+                    last_seq = _find_number(message, b"Nats-Sequence")
                     numbers.add(int(message.payload))
             is_empty = message.header.startswith(b"NATS/1.0 404") and not numbers
-            if is_empty or (message.header.startswith(b"NATS/1.0 204") and b"Nats-Num-Pending: 0\r" in message.header):
+            is_at_end = message.header.startswith(b"NATS/1.0 204") and _find_number(message, b"Nats-Num-Pending") == 0
+            if is_empty or (is_at_end and _find_number(message, b"Nats-Last-Sequence") == last_seq):
                 self._recorder.history.reads.append(Read(stream, began_at, self._recorder.now(), frozenset(numbers)))
                 return True
         return False
