@@ -53,10 +53,14 @@ pub enum RaftState {
 #[derive(Debug, Clone)]
 pub struct IncomingSnapshot {
     pub leader: PeerId,
+    /// The term in which it is being sent.
+    pub leader_term: u64,
     pub index: u64,
     pub term: u64,
     pub members: ConfState,
     pub number: u32,
+    /// The CRC-32C of that chunk.
+    pub checksum: u32,
     pub last: bool,
     /// The stream has not acknowledged this chunk yet.
     pub busy: bool,

@@ -113,8 +113,13 @@ impl Replica {
             // The log has caught up in the meantime. Committed entries always match the leader's.
             return self.send(leader, Message::AppendAccepted { matched: self.commit, round: 0 }, ctx);
         }
-        let current =
-            self.incoming_snapshot.as_ref().filter(|incoming| incoming.leader == leader && incoming.index == index);
+        // A leader that begins again at the same index can have other files, so the two transfers must not be mixed.
+        let leader_term = self.term;
+        let checksum = natsfleet_checksum::crc32c(&data);
+        let current = self.incoming_snapshot.as_ref().filter(|incoming| {
+            let is_other_content = incoming.number == number && incoming.checksum != checksum;
+            (incoming.leader, incoming.leader_term, incoming.index) == (leader, leader_term, index) && !is_other_content
+        });
         match current {
             Some(incoming) if incoming.number == number => {
                 if !incoming.busy {
@@ -128,8 +133,17 @@ impl Replica {
             // This process missed the start of the transfer, or a late duplicate of chunk 0 has rewound it.
             _ => return self.send(leader, Message::SnapshotAck { index, number: RESTART }, ctx),
         }
-        self.incoming_snapshot =
-            Some(Box::new(IncomingSnapshot { leader, index, term: index_term, members, number, last, busy: true }));
+        self.incoming_snapshot = Some(Box::new(IncomingSnapshot {
+            leader,
+            leader_term,
+            index,
+            term: index_term,
+            members,
+            number,
+            checksum,
+            last,
+            busy: true,
+        }));
         let data = Arc::unwrap_or_clone(data);
         ctx.snapshots.push(SnapshotEvent::ChunkReceived { group: self.group, index, number, last, data });
     }
