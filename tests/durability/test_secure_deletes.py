@@ -30,7 +30,8 @@ async def test_former_replicas_keep_no_payload(fleet):
 
 
 async def test_copies_of_an_mqtt_message_are_erased(fleet):
-    cluster = JetStreamCluster(fleet).start(more=mqtt_block())
+    # The subscriber sends its CONNECT only after the first secure delete.
+    cluster = JetStreamCluster(fleet).start(more=mqtt_block("authorization { timeout: 60 }"))
     await cluster.wait_healthy()
     async with cluster.client() as js, raw_mqtt(fleet["n1"]) as publisher, raw_mqtt(fleet["n1"]) as subscriber:
 

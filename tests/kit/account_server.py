@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import trio
 
@@ -34,7 +34,11 @@ class AccountServer:
         del self._pages[PATH + account.public]
 
     async def serve(self, stream: trio.SocketStream) -> None:
-        """Serve one connection until it closes."""
+        """Serve one connection until it closes. A server that is killed resets it."""
+        with suppress(trio.BrokenResourceError):
+            await self._answer_requests(stream)
+
+    async def _answer_requests(self, stream: trio.SocketStream) -> None:
         received = b""
         async with stream:
             while data := await stream.receive_some(65_536):

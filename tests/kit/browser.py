@@ -8,7 +8,7 @@ import shutil
 import subprocess
 from base64 import b64decode
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,6 +30,11 @@ BROWSER_FLAGS: Final = (
 )
 READ_BYTES: Final = 1 << 16
 TIMEOUT_S: Final = 60.0
+NAVIGATION_MESSAGES: Final = ("Inspected target navigated or closed", "Execution context was destroyed.")
+
+
+class NavigationError(AssertionError):
+    """Another page has replaced the one in which a script was running."""
 
 
 class Page:
@@ -82,7 +87,10 @@ class Page:
         script = f"""new Promise((done) => {{
             const look = () => ({condition}) ? done(true) : requestAnimationFrame(look); look(); }})"""
         with trio.fail_after(TIMEOUT_S):
-            await self.evaluate(script)
+            while True:
+                with suppress(NavigationError):  # The wait goes on in the next page.
+                    await self.evaluate(script)
+                    return
 
     async def screenshot(self, path: Path | str) -> None:
         """Save the viewport as a PNG file."""
@@ -99,6 +107,8 @@ class Page:
         while True:
             response = await self._receive()
             if response.get("id") == self._last_id:
+                if response.get("error", {}).get("message") in NAVIGATION_MESSAGES:
+                    raise NavigationError(f"{method}: {response['error']}")
                 assert "error" not in response, f"{method}: {response['error']}"
                 result: dict[str, Any] = response["result"]
                 return result
